@@ -45,6 +45,9 @@ class DriverSession(Session):
         elif isinstance(error, Exception) and self._is_failure_of_database(error):
             self._failure = self._failure or self._explain(error)
 
+    def note_use(self) -> None:
+        """Note that a handler has had the connection."""
+
     @abstractmethod
     async def replace(self, name: str, checkpoint: str) -> str | None:
         """Lock a checkpoint and write it, in the open transaction. Return the one that was stored before."""
@@ -86,6 +89,9 @@ class DriverSession(Session):
 
     def _begin(self) -> None:
         self.connection.begin()
+        if self._move is None:
+            # Some drivers begin only with a statement, and no transaction would look like one that has ended.
+            self.connection.execute("SELECT 1")
         self.connection.begun_at = monotonic()
 
     def _commit(self) -> None:

@@ -138,6 +138,8 @@ class Connection(ABC):
         self.turn = trio.Lock()
         #: When the last transaction began, by `time.monotonic`.
         self.begun_at = -inf
+        #: The process id that the server, or a pool, has sent at the login.
+        self.pid_of_handshake = _pid_of(driver) if database.is_postgres else None
         self._start = start
         # libpq closes its own descriptor in any thread, and the number may then belong to another file.
         has_socket = database.is_postgres and hasattr(driver, "fileno")
@@ -202,6 +204,7 @@ class Connection(ABC):
     async def _finish_closing(self, closing: Job[None]) -> None:
         with trio.move_on_after(CANCEL_TIME):
             await closing.done.wait()
+            return
         self.cut("the connection was closed")
         await closing.done.wait()
 
@@ -215,11 +218,6 @@ class Connection(ABC):
     @property
     def is_lost(self) -> bool:
         return self.end_reason is not None or self._is_closed()
-
-    @property
-    def pid_of_handshake(self) -> int:
-        """The process id that the server, or a pool, has sent at the login."""
-        return int(self.driver.info.backend_pid)
 
     # --- these block
 
@@ -255,3 +253,7 @@ class Connection(ABC):
         finally:
             if self._socket is not None:
                 self._socket.close()
+
+
+def _pid_of(driver: Any) -> int:
+    return int(driver.info.backend_pid if hasattr(driver, "info") else driver.get_server_pid())

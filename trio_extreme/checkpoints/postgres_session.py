@@ -16,6 +16,7 @@ from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.callers import until_loop_runs
 from trio_extreme.checkpoints.driver_session import DriverSession, leaves_of
 from trio_extreme.checkpoints.drivers import Connection, Status
+from trio_extreme.checkpoints.loans import LentConnection
 from trio_extreme.checkpoints.postgres_errors import (
     IN_FAILED_TRANSACTION,
     NO_PRIVILEGE,
@@ -153,7 +154,6 @@ class PostgresSession(DriverSession):
         return str(old) or None
 
     def note_use(self) -> None:
-        """Note that a handler has had the connection."""
         if self._plans is _Plans.NONE:
             self._plans = _Plans.NEW
 
@@ -176,11 +176,13 @@ class PostgresSession(DriverSession):
         if failure := super()._find_cause(error):
             return failure
         suspects = leaves_of(error)
+        # A handler can reach the driver past its framework, and then only this shows the error.
+        is_lent = isinstance(self.connection, LentConnection)
         # After a rollback to a savepoint, an error counts only if the handler lets it through.
         if self._obstacle is not None and self.connection.status() is not Status.OPEN:
             suspects.insert(0, self._obstacle)
         for suspect in suspects:
-            if self._may_pass(suspect):
+            if self._may_pass(suspect) or (is_lent and is_failure_of_database(suspect)):
                 title = self.connection.database.title
                 failure = DatabaseUnavailable(f"{title} cannot run a statement at the moment: {first_line(suspect)}")
                 failure.__cause__ = suspect

@@ -11,6 +11,7 @@ import trio
 from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.driver_session import DriverSession, leaves_of
 from trio_extreme.checkpoints.drivers import Connection, Database
+from trio_extreme.checkpoints.plain_session import open_plain_session
 from trio_extreme.checkpoints.postgres_session import PostgresSession
 from trio_extreme.checkpoints.postgres_tables import Memory, Table
 from trio_extreme.checkpoints.sql import Db, Session, SqlCheckpoints
@@ -40,9 +41,11 @@ def _is_schema_name(schema: object) -> bool:
 
 
 class PostgresStore(SqlCheckpoints[Db]):
-    """A store whose listeners each have a session, with an advisory lock for their name."""
+    """A store whose listeners each have a session, with an advisory lock for their name if it is in PostgreSQL."""
 
     def __init__(self, database: Database, schema: str | None) -> None:
+        if schema is not None and not database.is_postgres:
+            refuse("schema", "None, unless the database is PostgreSQL", schema)
         super().__init__()
         self._database = database
         self._schema = schema
@@ -75,7 +78,7 @@ class PostgresStore(SqlCheckpoints[Db]):
             await trio.sleep(_RETRY_DELAY)
 
     def _open(self, name: str) -> AbstractAsyncContextManager[Session]:
-        return self._open_session(name)
+        return self._open_session(name) if self._is_postgres else open_plain_session(name, self, self._database)
 
     @asynccontextmanager
     async def _open_session(self, name: str, *, is_concurrent: bool = False) -> AsyncIterator[PostgresSession]:

@@ -47,7 +47,7 @@ _RETRY_DELAY = 0.02
 _LOCK_TIMEOUT = 60.0
 """Seconds for which another writer may keep the database locked."""
 
-_FAILURES_OF_FILE = {
+FAILURES_OF_FILE = {
     sqlite3.SQLITE_CANTOPEN,
     sqlite3.SQLITE_CORRUPT,
     sqlite3.SQLITE_FULL,
@@ -185,7 +185,7 @@ class _SqliteSession(Session):
                 except sqlite3.Error as error:
                     if (
                         self._state is State.BEGUN
-                        or _code(error) != sqlite3.SQLITE_BUSY
+                        or code_of(error) != sqlite3.SQLITE_BUSY
                         or trio.current_time() >= deadline
                     ):
                         raise
@@ -193,11 +193,11 @@ class _SqliteSession(Session):
                 await trio.sleep(_RETRY_DELAY)
 
     def _is_failure_of_database(self, error: Exception) -> bool:
-        return _code(error) in _FAILURES_OF_FILE
+        return code_of(error) in FAILURES_OF_FILE
 
     def _explain(self, error: Exception) -> CheckpointError:
         path = self._path
-        if _code(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+        if code_of(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
             msg = f"{path} is damaged, or no SQLite database ({error}): restore a backup, or name another file"
         elif not path.parent.is_dir():
             msg = f"{path} cannot be used, because its folder does not exist: create {path.parent}"
@@ -238,7 +238,7 @@ class _SqliteSession(Session):
         try:
             return function(self._db)
         except sqlite3.DatabaseError as error:
-            if _code(error) == sqlite3.SQLITE_AUTH:
+            if code_of(error) == sqlite3.SQLITE_AUTH:
                 raise InvalidArgument(OWN_TRANSACTION) from error
             raise
         finally:
@@ -264,6 +264,6 @@ class _SqliteSession(Session):
         return sqlite3.SQLITE_DENY if self._in_handler and action == sqlite3.SQLITE_TRANSACTION else sqlite3.SQLITE_OK
 
 
-def _code(error: Exception) -> int:
+def code_of(error: Exception) -> int:
     """Return SQLite's primary result code, or 0 for an error that Python raised."""
     return getattr(error, "sqlite_errorcode", 0) & 0xFF

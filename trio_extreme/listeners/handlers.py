@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from enum import Enum
+from functools import partial
 from inspect import isasyncgenfunction, isawaitable, isgeneratorfunction, signature
 from typing import Any, Final, TypeAlias, TypeVar
 
 import trio
 
 from trio_extreme.aggregates.event_types import EventTypes
+from trio_extreme.checkpoints.loans import Loan
 from trio_extreme.errors import InvalidArgument, UnknownEventType, refuse
 from trio_extreme.listeners.typed import with_body
 from trio_extreme.model.bodies import converter
@@ -120,12 +122,15 @@ class InTurn:
         self._handle = handle
 
     async def __call__(self, events: list[Event], *more: Any) -> object:
+        if more and isinstance(more[0], Loan) and not more[0].is_visited:
+            # The store's statements run where the caller is, so the batch changes threads once.
+            return await more[0].visit(partial(self, events, *more))
         for index, event in enumerate(events):
             self.index = index
             try:  # noqa: SIM105 - `suppress` would cost two calls for each event
                 await trio.lowlevel.checkpoint_if_cancelled()
             except RuntimeError:
-                # A handler under asyncio has called `Handlers` with a list.
+                # This is not Trio's thread.
                 pass
             if await self._handle(event, *more) is STOP:
                 return STOP
