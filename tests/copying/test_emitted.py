@@ -3,9 +3,9 @@
 import pytest
 import trio
 
-from tests.copying.helpers import EAGER, EMITTED, consume, read
+from tests.copying.helpers import EAGER, EMITTED, consume, events, read
 from tests.copying.projecting import admin_of, amounts, check, create_by_http, deploy, move, place, query, start
-from trio_extreme import START, Acl, NewEvent
+from trio_extreme import ALL, START, Acl, NewEvent
 from trio_extreme.copying import translate_checkpoint
 from trio_extreme.copying.writer import Writer
 
@@ -72,9 +72,39 @@ async def test_the_stream_of_a_deleted_projection_is_copied_with_its_consumers(s
     assert [event.number for event in await consume(servers.new, "invoices", "g")] == [2, 3]
 
 
+@pytest.mark.parametrize("limit", [{"truncate_before": 3}, {"max_count": 1}])
+async def test_hidden_events_do_not_make_a_half_copied_stream_look_emitted(servers, limit, monkeypatch):
+    for module in ("servers", "copier"):
+        monkeypatch.setattr(f"trio_extreme.copying.{module}.LOG_PAGE", 2)
+    monkeypatch.setattr("trio_extreme.copying.copier._PART_PAGES", 1)
+    await start(servers)
+    await change(servers.old_node, "delete")
+    await servers.old.update_metadata("invoices", **limit)
+    await servers.copy()
+    assert await amounts(servers.new) == [4]
+
+
+@pytest.mark.parametrize("is_behind", [False, True])
+async def test_a_listener_to_the_log_skips_nothing_that_comes_before_a_late_stream(servers, is_behind, monkeypatch):
+    monkeypatch.setattr("trio_extreme.copying.positions._WINDOW", 2)
+    await start(servers)
+    checkpoint = await servers.old.head()
+    if is_behind:
+        await servers.old.append("later", events(*"abcdef"))
+    await servers.cut_over()
+    await change(servers.old_node, "delete")
+    await servers.cut_over()
+    after = await translate_checkpoint(servers.old, servers.new, ALL, checkpoint)
+    coming = [one.type async for one in servers.new.read_all() if one.position > after and one.stream[0] != "$"]
+    assert coming == ([*"abcdef", *["Invoice"] * 4] if is_behind else [])
+
+
 async def test_a_stream_that_the_target_has_emitted_stays_when_its_projection_is_deleted(servers):
     await start(servers)
     await move(servers)
+    await change(servers.old_node, "disable")
+    await servers.cut_over()
+    assert not servers.said("is stopped")
     await change(servers.old_node, "delete")
     await servers.cut_over()
     assert list(await check(servers)) == ["$projections-p"]

@@ -14,10 +14,9 @@ from trio_extreme.copying.definitions import compare_definitions, read_definitio
 from trio_extreme.copying.emitted import EmittedStreams, stream_of_parked
 from trio_extreme.copying.groups import Group, find_start, read_groups
 from trio_extreme.copying.links import parse_link
-from trio_extreme.copying.lists import LATE, read_list
 from trio_extreme.copying.mismatch import Mismatch
 from trio_extreme.copying.order import find_overtaken
-from trio_extreme.copying.orphans import Orphans, restarts_consumers
+from trio_extreme.copying.orphans import Orphans, read_late, restarts_consumers
 from trio_extreme.copying.outputs import OutputComparison
 from trio_extreme.copying.pair import Pair, find_pair, is_same_server
 from trio_extreme.copying.parked import has_parked, leads_elsewhere, needs_parked, translate_parked
@@ -80,7 +79,7 @@ async def find_differences(
     if len(found) < most:
         found = await _compare_groups(pair, selection, notice) | found
     if len(found) < most and pair.is_ordered:
-        late = await read_list(pair.target, LATE) | await read_list(pair.source, LATE)
+        late = await read_late(pair)
 
         def is_in_order(stream: str) -> bool:
             return selection.includes_events(stream) and not (late and (stream_of_parked(stream) or stream) in late)

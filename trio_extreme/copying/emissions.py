@@ -46,12 +46,12 @@ class Emissions:
         self._named = NamedStreams(self._target, EMITTED, _INCLUDED if self._copies_all else _LEFT_OUT, self._notice)
         self._orphans = Orphans(self._pair)
         self._late: set[str] = set()
-        self.streams = EmittedStreams(self._source, self._named.add, None if self._copies_all else self._is_copied)
+        self.streams = EmittedStreams(self._source, self._named.add, None if self._copies_all else self._adopt)
         if not self._copies_all:
             writer.selection.emitted = self.streams
 
-    async def _is_copied(self, stream: str) -> bool:
-        return stream in self._late or await self._orphans.is_copied(stream)
+    async def _adopt(self, stream: str) -> bool:
+        return await self._orphans.adopt(stream)
 
     async def start(self) -> None:
         """Continue with the decisions of earlier runs, and name the projections that need a choice."""
@@ -68,12 +68,13 @@ class Emissions:
         await self._named.tell_all(without=self._late)
 
     async def _name_projections(self) -> None:
-        for projection in await read_projections(self._source):
-            if not projection.emits:
-                continue
+        emitting = [one for one in await read_projections(self._source) if one.emits]
+        copies = await read_projections(self._target) if emitting else []
+        started = {one.name for one in copies if one.is_enabled or one.has_run}
+        for projection in emitting:
             if projection.is_engine_2:
                 self._notice(_ENGINE_2.format(projection))
-            elif projection.has_run and not (projection.is_enabled or self._copies_all):
+            elif projection.has_run and not (projection.is_enabled or projection.name in started or self._copies_all):
                 ways = _AT_THE_SOURCE if isinstance(self._source, Server) else _AFTER_A_RESTORE
                 self._notice(_STOPPED.format(projection, ways))
 
@@ -81,7 +82,7 @@ class Emissions:
         """List the streams that were left out, and whose projection has been deleted since."""
 
         async def examine(stream: str) -> None:
-            if await self._orphans.is_copied(stream):
+            if await self._orphans.adopt(stream):
                 await add_to_list(self._target, LATE, stream)
 
         with suppress(AccessDenied):
@@ -120,5 +121,5 @@ class Emissions:
                 await self._writer.write(events, keep_order=True)
         self._notice(
             f"the events of {name_some(sorted(missing))} are copied, because their projection was deleted; "
-            "they come later in the target's log than in the source's"
+            "they come later in the target's log, so a consumer of $all that is behind gets them again"
         )

@@ -25,6 +25,8 @@ async def warn_of_lost_input(source: Source, notice: Callable[[str], object], *,
         return
     for projection, streams in (await find_lost_input(source, projections)).items():
         effect, ways = "come to another state", "start its query from the old state in $init"
+        # With another query on the target, a cut-over would list an update.
+        ways += ", on the source too" * isinstance(source, Server)
         if projection.emits and not copies_emitted:
             effect = f"emit fewer events and {effect}"
             ways = f"keep its streams with --emitted and do not run it there; or {ways}"

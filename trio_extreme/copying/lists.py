@@ -15,8 +15,11 @@ RENUMBERED = "$copy-renumbered"
 EMITTED = "$copy-emitted"
 """Streams that projections have written on the source."""
 
+ORPHANS = "$copy-orphans"
+"""Emitted streams that are copied, because their projection is gone."""
+
 LATE = "$copy-late"
-"""Those of them that were left out at first, and copied when their projection had been deleted."""
+"""Streams that are on both of these lists: they were left out at first, and so come later in the target's log."""
 
 EXPIRING = "$copy-expiring"
 """Streams with `$maxAge`."""

@@ -10,7 +10,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Mismatch(Generic[T]):
-    """What the source and the target have under one name; None on the side that lacks it."""
+    """The source's and the target's user or projection of one name; None on the side that lacks it."""
 
     name: str
     ours: T | None

@@ -1,7 +1,9 @@
-"""Tells the emitted streams that the target's projections write again from orphans, whose projection is gone.
+"""Finds orphans: emitted streams whose projection is gone.
 
 Nobody will emit the events of an orphan again, so it is copied like any other stream. The exception is one that the
 target's projection has written before it was deleted: the numbers of that stream are used.
+
+A copy lists an orphan before it writes to it, because hidden events do not show who has written them.
 """
 
 from __future__ import annotations
@@ -11,6 +13,7 @@ from contextlib import suppress
 
 from trio_extreme.copying.calls import last_number
 from trio_extreme.copying.emitted import emitter_of, is_emitted
+from trio_extreme.copying.lists import LATE, ORPHANS, add_to_list, read_list
 from trio_extreme.copying.pair import Pair
 from trio_extreme.copying.projections import REGISTRY, Projection, find_emitter, read_projections
 from trio_extreme.errors import AccessDenied, StreamDeleted
@@ -23,12 +26,29 @@ class Orphans:
 
     def __init__(self, pair: Pair) -> None:
         self._pair = pair
+        self._listed: set[str] | None = None
         self._projections: Sequence[Projection] | None = None
         # The ids for which the projections have been read. A new id may be that of a new projection.
         self._looked_up: set[str | None] = set()
 
+    async def adopt(self, stream: str) -> bool:
+        """Like `is_copied`, and list the stream if it is."""
+        if stream in (listed := await self._read_listed()):
+            return True
+        if is_copied := await self.is_copied(stream):
+            await add_to_list(self._pair.target, ORPHANS, stream)
+            listed.add(stream)
+        return is_copied
+
+    async def _read_listed(self) -> set[str]:
+        if self._listed is None:
+            self._listed = await _read_both_ways(self._pair, ORPHANS)
+        return self._listed
+
     async def is_copied(self, stream: str) -> bool:
         """Return whether the target has copies of an emitted stream's events, or is to get them."""
+        if stream in await self._read_listed():
+            return True
         last = await self._pair.source.read(stream, None, 1, backwards=True)
         if not last or not is_emitted(last[0]):
             return False
@@ -37,10 +57,10 @@ class Orphans:
             original = None if number is None else await self._pair.source.event(stream, number)
             return original is not None and original.id_bytes == copy.id_bytes
         with suppress(StreamDeleted):
-            return await self.is_orphan(last[0]) and await last_number(self._pair.target.conn, stream) == NO_STREAM
+            return await self._is_orphan(last[0]) and await last_number(self._pair.target.conn, stream) == NO_STREAM
         return False
 
-    async def is_orphan(self, event: Event) -> bool:
+    async def _is_orphan(self, event: Event) -> bool:
         """Return whether the projection that has emitted an event of the source is known to be gone."""
         if emitter_of(event) not in self._looked_up:
             with suppress(AccessDenied):
@@ -49,6 +69,16 @@ class Orphans:
                     self._projections = await read_projections(self._pair.source)
             self._looked_up.add(emitter_of(event))
         return self._projections is not None and find_emitter(self._projections, event) is None
+
+
+async def read_late(pair: Pair) -> set[str]:
+    """Return the orphans that a copy in either direction has written after later events."""
+    return await _read_both_ways(pair, LATE)
+
+
+async def _read_both_ways(pair: Pair, name: str) -> set[str]:
+    streams = await read_list(pair.target, name)
+    return streams if pair.opposite is None else streams | await read_list(pair.source, name)
 
 
 async def is_emitted_again(pair: Pair, stream: str) -> bool:

@@ -79,14 +79,13 @@ class OutputComparison:
                 for projection in remaining:
                     self._notice(f"{projection} is not compared: it has other input on the target")
                 return
-            if remaining:
-                ours, theirs = await wait_for_projections(self._source), await wait_for_projections(self._target)
-                await self._find_varying()
+            ours = await wait_for_projections(self._source) if remaining else {}
+            theirs = await wait_for_projections(self._target) if remaining else {}
+            await self._find_varying()
             self._is_at_rest = True
-            while remaining:
-                name = remaining[0].name
-                await self._compare_projection(remaining[0], ours.get(name), theirs.get(name))
-                del remaining[0]
+            for projection in remaining.copy():
+                await self._compare_projection(projection, ours.get(projection.name), theirs.get(projection.name))
+                remaining.remove(projection)
         except TrioExtremeError as error:
             rest = ", ".join(repr(one.name) for one in remaining)
             self._notice(f"projections are not compared{f' ({rest})' if rest else ''}: {error}")

@@ -15,8 +15,9 @@ from typing import TypeVar
 import trio
 
 from trio_extreme.copying.calls import WORKERS, logger, run_concurrently
+from trio_extreme.copying.emitted import stream_of_parked
 from trio_extreme.copying.links import encode_link, parse_link
-from trio_extreme.copying.orphans import is_emitted_again
+from trio_extreme.copying.orphans import is_emitted_again, read_late
 from trio_extreme.copying.pair import Pair
 from trio_extreme.copying.placeholders import PLACEHOLDER_TYPE
 from trio_extreme.copying.selection import Selection, is_soft_delete, is_tombstone
@@ -48,6 +49,12 @@ class _Sides:
     waiting: Counter[int] = field(default_factory=Counter)
     #: The last handled event that both sides show. A projection has caught up if it has come that far.
     anchor: int | None = None
+    #: The streams that were copied out of order, after their projection had been deleted.
+    late: Container[str] = ()
+
+    def is_late(self, stream: str, event: Event) -> bool:
+        subject = _subject(stream, event)
+        return subject is not None and (stream_of_parked(subject[0]) or subject[0]) in self.late
 
 
 @dataclass
@@ -157,15 +164,16 @@ class Positions:
     async def _read_sides(
         self, stream: str, before: AsyncIterable[Sequence[Event]], after: AsyncIterable[Sequence[Event]] | None
     ) -> _Sides:
-        sides = _Sides()
+        sides, in_order = _Sides(late=await read_late(self.pair)), 0
         async for page in before:
             events = [event for event in page if _subject(stream, event)]
             self._refuse_untranslatable(stream, page)
             keys = await self._keys(stream, events)
             sides.handled.update(keys)
+            in_order += sum(not sides.is_late(stream, event) for event in events)
             if sides.anchor is None and (index := await self._find_anchor(stream, events)) is not None:
                 sides.anchor = keys[index]
-            if sides.anchor is not None and len(sides.handled) >= self._window:
+            if sides.anchor is not None and in_order >= self._window:
                 break
         if after is not None:
             async for page in after:
@@ -236,7 +244,8 @@ class Positions:
                 if _subject(stream, event) is None:
                     continue
                 key = _key(stream, event)
-                passed += cut is not None
+                is_late = sides.is_late(stream, event)
+                passed += cut is not None and not is_late
                 if waiting[key]:
                     waiting[key] -= 1
                     if cut is not None and await self._is_shown(stream, event):
@@ -245,8 +254,13 @@ class Positions:
                         cut, passed = None, 0
                 elif key in sides.handled:
                     has_anchor |= key == sides.anchor
-                    # A link may lead to a placeholder, which is not where its event was.
-                    if cut is None and (stream == ALL or await self._is_shown(stream, event)):
+                    # Unhandled events may come before a late one. A link may lead to a placeholder, which is not
+                    # where its event was.
+                    if (
+                        cut is None
+                        and not (is_late and sides.waiting)
+                        and (stream == ALL or await self._is_shown(stream, event))
+                    ):
                         cut = event
             if passed >= self._window:
                 break
