@@ -10,7 +10,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 import trio
 
-from trio_extreme.aggregates.event_types import EventTypes
+from trio_extreme.aggregates.event_types import EventTypes, overrides_decode
 from trio_extreme.checkpoints.loans import Loan
 from trio_extreme.errors import InvalidArgument, UnknownEventType, refuse
 from trio_extreme.listeners.typed import with_body
@@ -49,6 +49,9 @@ class Handlers:
     keeps an old replica from skipping the events of a new one.
     """
 
+    # `types`, if their `decode` is the user's, which may know more names than they list.
+    _decoder: EventTypes[Any] | None = None
+
     def __init__(self, types: EventTypes[Any] | None = None, *, strict: bool = False) -> None:
         if not isinstance(types, EventTypes | None):
             refuse("types", "an EventTypes", types)
@@ -56,6 +59,8 @@ class Handlers:
             raise InvalidArgument("strict=True needs to know all event types: Handlers(EventTypes(…), strict=True)")
         self._types = types
         self._required = types if strict else None
+        if types is not None and overrides_decode(types):
+            self._decoder = types
         # For each event type its function, and the class of its body if it is typed.
         self._by_type: dict[str, tuple[Callable[..., Awaitable[object]], type | None]] = {}
         self._otherwise: tuple[Callable[..., Awaitable[object]], None] = ignore, None
@@ -104,13 +109,34 @@ class Handlers:
     def _find(self, event: Event) -> tuple[Callable[..., Awaitable[object]], Event]:
         """Return the function for an event, and the event as that function gets it."""
         handler, cls = self._by_type.get(event.type, self._otherwise)
+        if self._decoder is not None and (cls is not None or self._is_unknown(event, self._decoder)):
+            return self._find_by_body(event, self._decoder)
         if cls is not None:
             event = with_body(event, event.parse(cls) if self._types is None else self._types.decode(event))
-        elif self._required is not None and not (
-            event.type in self._required or event.type in self._by_type or event.is_system
-        ):
+        elif self._required is not None and self._is_unknown(event, self._required):
             raise UnknownEventType(event.stream, event.number, event.type)
         return handler, event
+
+    def _is_unknown(self, event: Event, types: EventTypes[Any]) -> bool:
+        return not (event.type in types or event.type in self._by_type or event.is_system)
+
+    def _find_by_body(self, event: Event, types: EventTypes[Any]) -> tuple[Callable[..., Awaitable[object]], Event]:
+        """Like `_find`, but the class of the body that `decode` returns comes before the event's name."""
+        try:
+            body = types.decode(event)
+        except UnknownEventType:
+            if self._required is not None:
+                raise
+            body = None
+        if body is not None:
+            try:
+                name = types.names(type(body))[0]
+            except InvalidArgument:
+                name = event.type
+            handler, cls = self._by_type.get(name, self._otherwise)
+            if cls is not None:
+                return handler, with_body(event, body)
+        return self._otherwise[0], event
 
 
 class InTurn:
