@@ -18,6 +18,7 @@ from trio_extreme.listeners.handlers import STOP, check_awaitable, check_handler
 from trio_extreme.listeners.stalls import HANDLER, Waits
 from trio_extreme.model.notices import Notice, Reconnected
 from trio_extreme.model.values import ALL, Credentials
+from trio_extreme.net.runs import check_run
 from trio_extreme.operations.base import UNAVAILABLE
 from trio_extreme.reading.live import LiveSubscription
 
@@ -50,6 +51,7 @@ class FanoutListener:
         subscribe = conn.subscribe_all_live if stream == ALL else partial(conn.subscribe_live, stream)
         resolve_links = stream != ALL if resolve_links is None else resolve_links
         self._subscribe = partial(subscribe, resolve_links=resolve_links, credentials=credentials)
+        self._requests = conn._engine.requests  # noqa: SLF001 - no part of the interface
         self._running = False
         self._handled = 0
         self._waits = Waits(f"the listener to {self._stream!r}")
@@ -71,6 +73,7 @@ class FanoutListener:
         `Connection.subscribe_live` raises, the first time; and `StreamDeleted`. It can run any number of times, but
         only once at a time. Cancelling interrupts the handler.
         """
+        check_run(self._requests.owner)
         if self._running:
             raise trio.BusyResourceError(f"the listener to {self._stream!r} runs already; run it once at a time")
         self._running = True
