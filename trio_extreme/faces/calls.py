@@ -16,13 +16,14 @@ from typing import Any, ClassVar
 import trio
 from trio.lowlevel import Abort, RaiseCancelT, Task
 
+from trio_extreme.checkpoints.callers import current_caller
 from trio_extreme.faces.contexts import run_in
 from trio_extreme.faces.home import Home
 from trio_extreme.faces.takers import Caller
 from trio_extreme.faces.thread import Job
 from trio_extreme.net.runs import on_behalf_of
 
-current_call: ContextVar[Call] = ContextVar("current_call")
+current_call: ContextVar[Call] = current_caller
 """The call that a Trio task works for."""
 
 _UNSET = object()
@@ -126,6 +127,15 @@ class Call(Job):
     @abstractmethod
     async def call_aside(cls, home: Home, function: Callable[[], Any]) -> Any:
         """Call a user's function that the connection needs by itself, perhaps while nobody waits for a call."""
+
+    @property
+    def loop(self) -> Any:
+        """The caller's loop, under asyncio."""
+        return None
+
+    def visit(self, function: Callable[[], Awaitable[Any]], *, is_concurrent: bool = False) -> Awaitable[Any]:
+        """Await a function where the caller is, with its own copy of the context variables."""
+        return self.callback(self, function, is_isolated=True, is_concurrent=is_concurrent).wait()
 
     @abstractmethod
     def send(self, callback: Callback) -> None:

@@ -108,6 +108,10 @@ class AsyncioCall(Call):
         self._cancelling = 0
 
     @property
+    def loop(self) -> asyncio.AbstractEventLoop:
+        return self._loop
+
+    @property
     def is_being_cancelled(self) -> bool:
         """True if the caller was cancelled, even if it has not run since, as at the end of `asyncio.run`."""
         return self.interruption is not None or (
