@@ -206,11 +206,12 @@ async def expire_holds() -> None:
 
 async def run() -> None:
     """Run the listeners and the loop until it is cancelled or one of them fails."""
-    wanted, retry = Filter.by_stream("seat-", "payment-", "customer-"), Retry(8, backoff=1)
-    listen = partial(aio.Listener, conn, ALL, filter=wanted, on_error=retry)
+    wanted, done = Filter.by_stream("seat-", "payment-", "customer-"), FileCheckpoints("shop.json")
+    listen = partial(aio.Listener, conn, ALL, filter=wanted, on_error=Retry(8, backoff=1))
     table = listen(holds, name="holds", checkpoints=SqliteCheckpoints("shop.db", setup=SETUP))
+    steps = listen(workflow, name="steps", checkpoints=done, concurrency=8, key=lambda event: event.stream)
     async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(listen(workflow, name="workflow", checkpoints=FileCheckpoints("shop.json")).run())
+        tasks.create_task(steps.run())
         tasks.create_task(table.run())
         await table.reached(await conn.head())
         await expire_holds()
@@ -232,9 +233,8 @@ async def register(name: str, email: str, request: str) -> None:
             raise Refused("the name or the address is taken")
         return [[registered], [registered], [KeyMade(key.decode())]]
 
-    await customers.decide_with(
-        f"customer-{name}", [(addresses, address_stream), (keys, f"key-{name}")], claim, id=request
-    )
+    others = [(addresses, address_stream), (keys, f"key-{name}")]
+    await customers.decide_with(f"customer-{name}", others, claim, id=f"{name}/{request}")
 
 
 async def email_of(name: str) -> str | None:

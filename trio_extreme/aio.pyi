@@ -137,7 +137,7 @@ class Connection:
         """Append to several streams, all or nothing, and return the result of each. It needs 25.1 and gRPC.
 
         Each `NewAppend` has another stream, at least one event, and its own `expected`. `checks` has expected versions
-        of streams that are not written to, and needs 26.1. Each result has the `position` of the very last event.
+        of streams that are not written to, and needs 26.0.3. Each result has the `position` of the very last event.
 
         Raises `AppendConflict`, a `WrongExpectedVersion` that names the streams that conflict, and `StreamDeleted`.
         Only the master carries it out. If no answer comes, it is retried as safely as `append`.
@@ -1062,7 +1062,10 @@ class FanoutListener:
         only once at a time. Cancelling interrupts the handler.
         """
 
-class _SqlTransaction:
+class _Access:
+    """The value of a transaction's block."""
+
+class _SqlTransaction(_Access):
     """A handler's access to the database. It is open until the handler returns."""
 
     async def run(self, function: Callable[[Any, *_Ts], _T], *args: *_Ts) -> _T:

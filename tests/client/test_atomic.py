@@ -102,7 +102,7 @@ async def test_checks_guard_streams_that_are_not_written(conn):
 
 @only_on_25
 async def test_checks_need_26(conn):
-    with pytest.raises(Unsupported, match=r"checks .* since 26\.1"):
+    with pytest.raises(Unsupported, match=r"checks .* since 26\.0\.3"):
         await conn.append_atomically([to("order", "y")], checks={"price": NO_STREAM})
     assert await types_in(conn, "order") == ""
 

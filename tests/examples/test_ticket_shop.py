@@ -67,15 +67,18 @@ def test_a_late_payment_is_refunded_and_an_erased_address_is_unreadable_and_free
             await shop.seats.decide("seat-1", partial(shop.reserve, reserved))
             await shop.register("ana", "ana@example.org", "1")
             assert await shop.email_of("ana") == "ana@example.org"
+            with pytest.raises(shop.Refused):
+                await shop.register("eve", "ana@example.org", "1")
             running = tasks.create_task(shop.run())
             async with shop.conn.subscribe("seat-1", after=0) as events:
                 assert (await anext(events)).type == "Expired"
-            await shop.erase("ana")
+            # The payment, which still hangs, does not hold up the erasure.
+            with pytest.raises(StreamDeleted):  # noqa: PT012 - the delete may come at any step
+                async with shop.conn.subscribe("key-ana", after=0) as events:
+                    await shop.erase("ana")
+                    await anext(events)
             expired.set()
             assert await refunded.get() == "refund of slow"
-            # The workflow has handled the erasure before the payment.
-            with pytest.raises(StreamDeleted):
-                await shop.keys.load("key-ana")
             assert await shop.email_of("ana") is None
             await shop.register("eve", "ana@example.org", "2")
             assert [event async for event in shop.conn.read_all() if b"example.org" in event.data] == []

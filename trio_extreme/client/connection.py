@@ -276,7 +276,7 @@ class Connection:
         """Append to several streams, all or nothing, and return the result of each. It needs 25.1 and gRPC.
 
         Each `NewAppend` has another stream, at least one event, and its own `expected`. `checks` has expected versions
-        of streams that are not written to, and needs 26.1. Each result has the `position` of the very last event.
+        of streams that are not written to, and needs 26.0.3. Each result has the `position` of the very last event.
 
         Raises `AppendConflict`, a `WrongExpectedVersion` that names the streams that conflict, and `StreamDeleted`.
         Only the master carries it out. If no answer comes, it is retried as safely as `append`.

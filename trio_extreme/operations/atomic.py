@@ -20,7 +20,7 @@ from trio_extreme.operations.base import Feature, Operation
 from trio_extreme.operations.resending import rule_for_append
 
 ATOMIC_APPENDS = Feature("atomic appends to several streams", "25.1.0")
-CHECKS = Feature("checks on streams that an atomic append does not write to", "26.1.0")
+CHECKS = Feature("checks on streams that an atomic append does not write to", "26.0.3")
 
 
 class Properties(NamedTuple):
