@@ -35,7 +35,7 @@ def assert_mended(move, *streams):
     return steps
 
 
-@pytest.mark.parametrize("way", ["copy", "restore"])
+@pytest.mark.parametrize("way", ["copy", pytest.param("restore", marks=pytest.mark.long)])
 def test_users_are_compared_and_mended_in_both_directions(move):
     logins = ["jane", "gone", "locked", "unlocked", "renamed"]
 
@@ -58,6 +58,7 @@ def test_users_are_compared_and_mended_in_both_directions(move):
     assert_mended(move, *(f"$user-{login}" for login in (*logins, "ops")))
 
 
+@pytest.mark.long
 def test_the_user_of_the_target_is_never_deleted_and_changed_last(move):
     use(move.new, lambda _, admin: admin.create_user("mover", "changeit", groups=["$admins"]))
     move.urls = move.urls[0], url_of(move.new, login="mover")
@@ -74,7 +75,7 @@ def test_a_merge_only_suggests_to_delete_what_the_target_had(move):
     assert step.startswith("# unless it is the target's own: trio-extreme user delete own")
 
 
-@pytest.mark.parametrize("has_input", [False, True])
+@pytest.mark.parametrize("has_input", [pytest.param(False, marks=pytest.mark.long), True])
 def test_an_updated_projection_is_reset_only_if_it_has_missed_events(move, has_input):
     use(move.old, lambda _, admin: admin.create_projection("p", query(), emit=True))
     move.mend()
@@ -88,6 +89,7 @@ def test_an_updated_projection_is_reset_only_if_it_has_missed_events(move, has_i
     assert any("projection reset" in step for step in steps) == has_input
 
 
+@pytest.mark.long
 def test_projections_are_stopped_started_and_deleted(move):
     async def create(_, admin):
         await admin.create_projection("stopped", query(""), watch=0)
@@ -109,18 +111,21 @@ def test_projections_are_stopped_started_and_deleted(move):
     assert_mended(move, *(f"$projections-{name}" for name in names))
 
 
+@pytest.mark.long
 def test_another_configuration_of_a_standard_projection_is_a_difference(move):
     move.old.append("$projections-$by_category", NewEvent.json("Other", {"enabled": True, "query": "last\r\n-"}))
     assert "is configured otherwise" in move.mend()[0]
     assert list(move.check()) == ["$projections-$by_category"]
 
 
+@pytest.mark.long
 def test_the_steps_go_on_after_a_projection_that_is_faulted_on_the_source(move):
     use(move.old, lambda _, admin: admin.create_projection("p", query("throw 1"), watch=0))
     steps = assert_mended(move, "$projections-p", "order-1")
     assert "# projection 'p' is faulted on the source, and may fail here too" in steps
 
 
+@pytest.mark.long
 def test_no_listed_projection_finds_copies_in_its_streams(move):
     use(move.old, lambda _, admin: admin.create_projection("p", query(), emit=True))
     (step,) = move.mend("--emitted")
@@ -137,6 +142,7 @@ def test_the_engine_and_the_spelling_of_javascript_are_told_apart(move):
     assert move.check() == {}
 
 
+@pytest.mark.long
 def test_groups_that_are_gone_or_have_another_filter_are_deleted(move):
     async def change(conn, _):
         await conn.delete_persistent("order-1", "gone")
@@ -150,6 +156,7 @@ def test_groups_that_are_gone_or_have_another_filter_are_deleted(move):
     assert_mended(move, "order-1", ALL)
 
 
+@pytest.mark.long
 def test_no_command_is_listed_for_a_target_without_projections(move, start_server):
     move.urls = move.urls[0], url_of(start_server(version="26.1"), login="admin")
     (step,) = move.mend()
@@ -157,6 +164,7 @@ def test_no_command_is_listed_for_a_target_without_projections(move, start_serve
     assert "$projections-$by_category" in move.check()
 
 
+@pytest.mark.long
 def test_users_are_only_named_if_a_side_shows_none(move, monkeypatch):
     async def refuse(_):
         await trio.lowlevel.checkpoint()

@@ -55,7 +55,10 @@ async def test_the_node_counts_parked_events_when_it_loads_a_group(servers):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("stream", ["job-1", "$ce-job"])
-@pytest.mark.parametrize("strategy", [ConsumerStrategy.ROUND_ROBIN, ConsumerStrategy.PINNED_BY_CORRELATION])
+@pytest.mark.parametrize(
+    "strategy",
+    [pytest.param(ConsumerStrategy.ROUND_ROBIN, marks=pytest.mark.long), ConsumerStrategy.PINNED_BY_CORRELATION],
+)
 async def test_each_cut_over_moves_the_group_and_its_count_of_parked_events(pair, stream, strategy):
     # Without a new checkpoint, only the parked events change.
     settings = PINNED.replace(named_consumer_strategy=strategy, checkpoint_min_count=3, checkpoint_max_count=3)

@@ -51,6 +51,7 @@ class Emissions:
             writer.selection.emitted = self.streams
 
     async def _adopt(self, stream: str) -> bool:
+        # Not the bound method, because `_find_late` replaces `_orphans` to see deletions.
         return await self._orphans.adopt(stream)
 
     async def start(self) -> None:

@@ -83,7 +83,7 @@ class Placing:
         if await restarts_consumers(self.pair, group.stream):
             self.notice(BEGINS_AGAIN.format(group))
             await hide_parked(self.pair, group.own_stream("parked"))
-            # Whether it may get its events twice is the operator's decision, who creates it.
+            # If it would get events twice, the operator decides, by creating it.
             if existing is None and (
                 await find_start(self.pair.source, group) != 0 or not await self._can_place(group)
             ):
