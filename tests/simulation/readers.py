@@ -83,7 +83,7 @@ class Reader(Poller):
 
 
 class SlowReader(Reader):
-    """Spreads its reads over the storm, so that they meet what is written late, and scavenges."""
+    """Spreads its reads over the storm, so that they also meet late writes and scavenges."""
 
     async def pause(self) -> None:
         await trio.sleep(0.1 if self.is_calm else self.random.uniform(0, 2 * self.context.calm_at / self._times))

@@ -39,3 +39,9 @@ def test_a_planted_bug_is_found(plant, seed):
         assert simulate_cluster(seed).problems
     if seed not in FEW:
         assert simulate_cluster(seed).problems == []
+
+
+@pytest.mark.long
+def test_an_append_that_breaks_scavenges_is_found_within_twenty_seeds():
+    with planted("empty_append_sent_as_it_is"):
+        assert any("would break" in problem for seed in range(20) for problem in simulate_cluster(seed).problems)

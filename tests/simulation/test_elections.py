@@ -5,6 +5,7 @@ from collections import Counter
 import pytest
 
 from tests.simulation import bugs_clusters
+from tests.simulation.bugs import planted
 from tests.simulation.bugs_clusters import absent_taken_for_proof
 from tests.simulation.elections import ELECTIONS, ROUTES, simulate_elections
 
@@ -36,6 +37,7 @@ def test_a_few_days():
 def test_two_thousand_days():
     counts = run_days(range(2000))
     assert all(counts[name] > 100 for name in (*ELECTIONS, *ROUTES, "go_away", "reset_call", "atomic", "group"))
+    assert all(counts[name] > 100 for name in ("scavenges", "hard deletes", "refused by tombstones", "transactions"))
     assert counts["unknown"] < counts["interrupted"] / 100
 
 
@@ -59,6 +61,15 @@ def test_a_recovery_that_trusts_its_search_is_found_within_fifty_seeds(seeds):
 def test_a_bug_of_append_many_or_admin_is_found_within_three_hundred_seeds(bug, symptom):
     with bug():
         assert any(symptom in problem for seed in range(300) for problem in simulate_elections(seed).problems)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("bug", "seeds"), [("empty_append_sent_as_it_is", OVER_GRPC), ("empty_transaction_committed", OVER_TCP)]
+)
+def test_an_append_that_breaks_scavenges_is_found_within_fifty_seeds(bug, seeds):
+    with planted(bug):
+        assert any("would break" in problem for seed in seeds for problem in simulate_elections(seed).problems)
 
 
 @pytest.mark.parametrize("seed", [0, 1])

@@ -7,7 +7,7 @@ from tests.simulation.seeds import DAYS, DAYS_WITH_A_FILE, FOUND_BY
 from tests.simulation.simulation import simulate
 
 ENOUGH = 1000
-ALWAYS = ("resent_with_new_ids", "inclusive_after_reconnect", "checkpoint_ahead", "answered_before_the_commit")
+ALWAYS = ("resent_with_new_ids", "inclusive_after_reconnect", "late_confirmation_ignored", "answered_before_the_commit")
 
 
 def test_each_bug_has_a_seed_and_says_what_it_breaks():

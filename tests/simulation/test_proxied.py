@@ -5,6 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
+from tests.simulation.bugs import planted
 from tests.simulation.proxied import FAULTS, simulate_proxy
 from trio_extreme.grpc.refusals import may_come_from_stop
 from trio_extreme.grpc.server_watch import ServerWatch
@@ -36,6 +37,12 @@ def test_believing_the_denial_of_a_stopping_server_is_found_within_twenty_seeds(
 
     with patch("trio_extreme.grpc.session.may_come_from_stop", overlook):
         assert any(simulate_proxy(seed).problems for seed in range(20))
+
+
+@pytest.mark.long
+def test_an_append_that_breaks_scavenges_is_found_within_twenty_seeds():
+    with planted("empty_append_sent_as_it_is"):
+        assert any("would break" in problem for seed in range(20) for problem in simulate_proxy(seed).problems)
 
 
 def test_a_seed_always_gives_the_same_day():
