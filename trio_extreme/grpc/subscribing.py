@@ -91,6 +91,8 @@ class Feed:
         self._is_held = False
         # The notice of this call at which events may be missing.
         self._doubted_notice = ""
+        # The time by which the call must be confirmed. The engine only watches that until the subscription is open.
+        self._confirm_by = inf
         self._changed = trio.Event()
         self._error: ProtocolError | None = None
 
@@ -105,10 +107,11 @@ class Feed:
             self._is_held = False
             call.on_receive = self._receive
             began = trio.current_time()
+            self._confirm_by = began + exchange.session.settings.attempt_timeout if self._request.state is OPEN else inf
             if not await self._follow_call(began + MIN_STAY):
                 exchange.close(call)
                 continue
-            error = self._error or (call.error if call.is_done else CallCut("its connection is about to close"))
+            error = self._error or (call.error if call.is_done else CallCut("it is unanswered, or its connection ends"))
             exchange.close(call)
             if error is None:
                 return
@@ -132,8 +135,8 @@ class Feed:
             self._log_end = await find_end(exchange)
 
     async def _follow_call(self, stay_until: float) -> bool:
-        """Wait until the call ends, or it is time to leave its connection. Return False to replace it at once."""
-        while not self._error:
+        """Wait until the call ends, is overdue, or has to leave its connection. Return False to replace it at once."""
+        while not self._error and trio.current_time() < self._confirm_by:
             if self._is_held:
                 if not await self._verify():
                     return False
@@ -143,7 +146,7 @@ class Feed:
                 break
             else:
                 self._changed = trio.Event()
-                with trio.move_on_at(stay_until if self._call.is_retiring else inf):
+                with trio.move_on_at(min(self._confirm_by, stay_until if self._call.is_retiring else inf)):
                     await self._changed.wait()
         return True
 
@@ -223,7 +226,7 @@ class Feed:
         self._request.push(bodies)
 
     def _take_notice(self, response: Any) -> None:
-        kind = response.WhichOneof("content")
+        kind, self._confirm_by = response.WhichOneof("content"), inf
         if kind == self._doubted_notice:
             self._is_held = True
         elif kind == "confirmation":
