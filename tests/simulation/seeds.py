@@ -77,5 +77,5 @@ FOUND_BY = {
 }
 """The seed that finds each planted bug."""
 
-COVERING_DAYS = {"": [11, 37, 49, 68], "grpc": [0]}
+COVERING_DAYS = {"": [0, 1, 4, 5, 11, 49], "grpc": [0, 8, 16, 74]}
 """For each kind of day, seeds that have all its situations together."""
