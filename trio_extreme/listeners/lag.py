@@ -25,7 +25,7 @@ from trio_extreme.reading.catch_up import CatchUpSubscription
 
 _INTERVAL = 1.0
 
-_MAX_COUNTED = 100_000
+MAX_COUNTED = 100_000
 """The lag in the log at which counting stops: each event has to be read for it."""
 
 
@@ -122,7 +122,7 @@ class Lag:
             oldest = backlog.first
         if oldest is None and self._source.conn.is_connected:
             oldest = self._last_read
-        return Measure(end, events, None if oldest is None else _age(oldest))
+        return Measure(end, events, None if oldest is None else age_of(oldest))
 
     @property
     def _handled(self) -> Any:
@@ -146,7 +146,7 @@ class Lag:
         # The events of the log are counted, each of them once, unless the checkpoint has jumped or is past them.
         if self._source.stream != ALL or known is None or known.jumps != progress.jumps or self._handled > known.end:
             known = _Backlog(None, self._handled, progress.handled, progress.jumps)
-        if known.handled_at_end - progress.handled < _MAX_COUNTED:
+        if known.handled_at_end - progress.handled < MAX_COUNTED:
             ahead = await self._source.look_ahead(known.end)
             first = known.first or ahead.first
             self._backlog = _Backlog(first, ahead.end, known.handled_at_end + ahead.events, known.jumps)
@@ -170,7 +170,7 @@ def _end_of_stream(received: Sequence[Event], buffered: int | None, backlog: _Ba
     return max(ends, default=None)
 
 
-def _age(event: Event) -> float | None:
+def age_of(event: Event) -> float | None:
     try:
         return max(0.0, (datetime.now(UTC) - (event.link or event).created).total_seconds())
     except ProtocolError:

@@ -19,6 +19,7 @@ from trio_extreme.listeners.concurrency import make_delivery
 from trio_extreme.listeners.control import Control
 from trio_extreme.listeners.delivery import (
     BatchDelivery,
+    Brake,
     Delivery,
     HandlerRunner,
     SharedCheckpointDelivery,
@@ -29,14 +30,27 @@ from trio_extreme.listeners.follower import Follower
 from trio_extreme.listeners.handlers import Handler, Handlers, InTurn, check_handler, check_parameters
 from trio_extreme.listeners.on_error import OnError, Park, Retry
 from trio_extreme.listeners.parking import without_own_links
+from trio_extreme.listeners.partitions.layouts import MAX_PARTITIONS
+from trio_extreme.listeners.partitions.options import CONNECTIONS, Options, check_key, check_store
+from trio_extreme.listeners.partitions.whole import PartitionedListener
 from trio_extreme.listeners.progress import Progress
 from trio_extreme.listeners.reaching import is_reached, wait_until_reached
 from trio_extreme.listeners.source import Source
 from trio_extreme.listeners.status import ListenerState, ListenerStatus
 from trio_extreme.listeners.transactions import TransactionalProgress
-from trio_extreme.model.events import Event
+from trio_extreme.model.events import Event, NewEvent
 from trio_extreme.model.filters import Filter
-from trio_extreme.model.values import ALL, END, START, Credentials, LogPlace, Position, StreamPlace, WriteResult
+from trio_extreme.model.values import (
+    ALL,
+    END,
+    START,
+    Credentials,
+    LogPlace,
+    Position,
+    StreamPlace,
+    WriteResult,
+    check_integer,
+)
 from trio_extreme.net.runs import check_run, on_behalf_of
 
 _NEED_SERVER = (ListenerState.CATCHING_UP, ListenerState.LIVE, ListenerState.WAITING)
@@ -46,7 +60,7 @@ class _Default(int):
     """A default value that can be told from the same number given by the caller."""
 
 
-_EACH_EVENT = _Default(1)
+_ONE = _Default(1)
 
 
 class Listener:
@@ -71,14 +85,22 @@ class Listener:
     - `concurrency`, `key`: handle this many events at a time. Events with the same key stay in order; without `key`
       there is no order. Other keys go on past a slow event, for up to 10,000 events or 32 MiB, and that many can come
       again after a crash
+    - `partitions`: divide the events into this many partitions, up to 256, which run side by side and which all
+      replicas share, with or without `standby`. It needs a store in PostgreSQL. `key` returns a string, bytes, an
+      integer or a UUID, by default the event's stream. `concurrency` limits the transactions that a replica runs at a
+      time, each on a connection of its own; the default is 16
+    - `key_version`: with `partitions`, a number or a name for `key`, by default 1. Change it whenever `key` would
+      return something else for an event, or events are skipped or repeated
     - `checkpoint_events`, `checkpoint_seconds`: store the checkpoint after this many events, or this many seconds after
       the first event that is not stored. With neither, it is stored after each event. A transactional store refuses
-      both, and `concurrency`
+      both, and `concurrency` without `partitions`
     - `caught_up`: a coroutine function that is called whenever all stored events have been handled
     - `paused`: start paused
 
     The other arguments are those of `Connection.subscribe`.
     """
+
+    _partitioned: PartitionedListener | None = None
 
     def __init__(
         self,
@@ -94,9 +116,11 @@ class Listener:
         paused: bool = False,
         on_error: OnError = None,
         batch: int | None = None,
-        concurrency: int = 1,
+        concurrency: int = _ONE,
         key: Callable[[Any], Hashable] | None = None,
-        checkpoint_events: int = _EACH_EVENT,
+        partitions: int | None = None,
+        key_version: int | str | None = None,
+        checkpoint_events: int = _ONE,
         checkpoint_seconds: float = inf,
         caught_up: Callable[[], Awaitable[object]] | None = None,
         on_ahead: Literal["wait", "raise"] = "wait",
@@ -129,7 +153,33 @@ class Listener:
             check_handler(caught_up, "caught_up")
         call: Any = without_own_links(handle, self._name) if stream == ALL and parks else handle
         shares = batch is not None and isinstance(handle, Handlers)
-        batches: Callable[[HandlerRunner, int], Delivery] = SharedCheckpointDelivery if shares else BatchDelivery
+        append = partial(conn.append, credentials=credentials)
+        self._control = Control(self._name, paused=paused)
+        self._task: trio.lowlevel.Task | None = None
+        self._owner: trio.lowlevel.TrioToken | None = None
+        in_transactions = partial(_deliver_in_transactions, call, on_error, append, batch, shares=shares)
+        if partitions is not None:
+            if (checkpoint_events, checkpoint_seconds, caught_up) != (1, inf, None):
+                raise InvalidArgument(
+                    "with partitions=, leave out checkpoint_events= and checkpoint_seconds=, because each event is "
+                    "committed with its checkpoint, and caught_up=: reached() waits for all partitions"
+                )
+            options = Options(
+                name=self._name,
+                source=self._source,
+                store=check_store(checkpoints),
+                partitions=check_integer("partitions", partitions, 1, MAX_PARTITIONS),
+                key=key,
+                key_version=check_key(key, key_version),
+                connections=CONNECTIONS if concurrency is _ONE else check_event_count("concurrency", concurrency),
+                batch=None if batch is None else check_event_count("batch", batch),
+                make_delivery=in_transactions,
+            )
+            check_parameters(handle, "event", "db")
+            self._partitioned = PartitionedListener(options, self._control)
+            return
+        if key_version is not None:
+            raise InvalidArgument(f"key_version={key_version!r} needs partitions=")
         self._progress: Progress
         if isinstance(checkpoints, TransactionalCheckpoints):
             if (concurrency, checkpoint_events, checkpoint_seconds) != (1, 1, inf):
@@ -139,25 +189,22 @@ class Listener:
                 )
             check_parameters(handle, "event", "db")
             self._progress = TransactionalProgress(checkpoints, self._name, stream, filter)
-            if shares:
-                call = InTurn(call)
-                batches = partial(SharedTransactionDelivery, in_turn=call)
-            call = partial(self._progress.handle, call)
+            self._runner, self._delivery = in_transactions(self._progress, self._control.brake, key=key)
         else:
             check_parameters(handle, "event")
-            events = inf if checkpoint_events is _EACH_EVENT and checkpoint_seconds < inf else checkpoint_events
+            events = inf if checkpoint_events is _ONE and checkpoint_seconds < inf else checkpoint_events
             self._progress = Progress(checkpoints, self._name, stream, events, checkpoint_seconds, filter=filter)
-        self._control = Control(self._name, paused=paused)
-        append = partial(conn.append, credentials=credentials)
-        self._runner = HandlerRunner(call, on_error, self._control.brake, self._progress, append)
-        self._delivery = make_delivery(self._runner, batch, concurrency, key, batches)
+            self._runner = HandlerRunner(call, on_error, self._control.brake, self._progress, append)
+            batches = SharedCheckpointDelivery if shares else BatchDelivery
+            self._delivery = make_delivery(self._runner, batch, concurrency, key, batches)
         self._follower = Follower(
             self._source, checkpoints, self._progress, self._runner, self._delivery, self._control, standby, caught_up
         )
-        self._task: trio.lowlevel.Task | None = None
-        self._owner: trio.lowlevel.TrioToken | None = None
 
     def __repr__(self) -> str:
+        if self._partitioned is not None:
+            status = self._partitioned.status
+            return f"<Listener {self._name!r}: {status.state.value}, at {status.place}>"
         return f"<Listener {self._name!r}: {self._state.value}, at {self._progress.last_handled}>"
 
     @property
@@ -168,6 +215,8 @@ class Listener:
     @property
     def status(self) -> ListenerStatus:
         """Its state, its checkpoint, and how much is left. Any thread may ask for it."""
+        if self._partitioned is not None:
+            return self._partitioned.status
         follower, handled = self._follower, self._progress.handled
         end, lag_events, lag_seconds = follower.lag.measure(is_live=follower.has_all_stored)
         return ListenerStatus(
@@ -204,7 +253,7 @@ class Listener:
             raise trio.BusyResourceError(f"listener {self._name!r} runs already; run it once at a time")
         self._task, self._owner = trio.lowlevel.current_task(), trio.lowlevel.current_trio_token()
         try:
-            await self._follower.run(task_status)
+            await (self._partitioned or self._follower).run(task_status)
         finally:
             self._task = self._owner = None
 
@@ -214,15 +263,20 @@ class Listener:
         It waits until the current handler has returned and its checkpoint is stored. So a handler cannot call it. If
         this call is cancelled, the listener pauses all the same. A paused listener keeps its name, so no other replica
         takes over.
+
+        With `partitions`, all replicas pause for as long as this one runs and has its database, and the result is the
+        checkpoint of the slowest partition.
         """
         self._refuse_handler("pause()")
+        if self._partitioned is not None:
+            return await self._partitioned.pause()
         self._control.pause()
         await self._control.until_idle()
         return self._progress.last_handled
 
     def resume(self) -> None:
         """Continue after the last event that was handled, if it is paused."""
-        self._control.resume()
+        (self._partitioned or self._control).resume()
 
     async def patch(self, handle: Handler, first: int | Position = 0) -> int | Position | None:
         """Let another handler handle old events again, from `first` up to the current checkpoint.
@@ -230,7 +284,7 @@ class Listener:
         The listener waits meanwhile and then continues as before, whatever happens to the patch: its checkpoint stays
         the same. Returns the checkpoint up to which the events were handled again. What `handle` raises is raised here,
         and returning STOP ends the patch. With a transactional store it also gets a `db`, and each event is one
-        transaction.
+        transaction. With `partitions`, all replicas wait, and each partition's events come up to its own checkpoint.
 
         The listener must be running and not waiting, and only one patch can run at a time. Raises `SubscriptionDropped`
         if the listener ends, or loses its database, before the patch is done.
@@ -239,6 +293,8 @@ class Listener:
         check_handler(handle)
         if self._task is None:
             raise trio.BusyResourceError(f"listener {self._name!r} does not run; start it first")
+        if self._partitioned is not None:
+            return await self._partitioned.patch(handle, first)
         if self._follower.state is ListenerState.WAITING:
             raise trio.BusyResourceError(f"listener {self._name!r} is waiting; patch the replica that works")
         progress, control = self._progress, self._control
@@ -273,7 +329,7 @@ class Listener:
         """
         self._refuse_handler("rebuild()")
         check_handler(clear, "clear")
-        if not isinstance(self._progress, TransactionalProgress):
+        if self._partitioned is None and not isinstance(self._progress, TransactionalProgress):
             remedy = "with any other, stop the listener, clear the read model, and use a new name="
             refuse("checkpoints", "a transactional store for rebuild()", self._follower.checkpoints, remedy)
         if self._source.start is END:
@@ -281,6 +337,10 @@ class Listener:
                 "rebuild() resets the checkpoint to start=, and END is not where this listener once started: call it "
                 "on a listener with the same name whose start= is START, an event number or a position"
             )
+        if self._partitioned is not None:
+            await self._partitioned.rebuild(clear)
+            return
+        assert isinstance(self._progress, TransactionalProgress)
         with self._control.intervening("rebuilt"):
             await self._control.until_idle()
             waits = self._progress.waits
@@ -307,15 +367,22 @@ class Listener:
         check_run(self._owner)
         checkpoint, task = await self._source.checkpoint_of(written), _caller()
         holds_up = self._runs_handlers(task) or task is self._control.intervener
-        if not holds_up or self._delivery.handles_later_event(task, checkpoint):
-            await wait_until_reached(self._follower, checkpoint)
-        elif not await is_reached(self._follower, checkpoint):
+        if self._partitioned is not None:
+            wait, check = self._partitioned.wait_until_reached, self._partitioned.is_reached
+        else:
+            wait, check = partial(wait_until_reached, self._follower), partial(is_reached, self._follower)
+            holds_up = holds_up and not self._delivery.handles_later_event(task, checkpoint)
+        if not holds_up:
+            await wait(checkpoint)
+        elif not await check(checkpoint):
             raise RuntimeError(
                 f"reached() would wait for ever: listener {self._name!r} cannot get to {checkpoint} until the handler "
                 "or function that calls it has returned; call it from another task"
             )
 
     def _runs_handlers(self, task: trio.lowlevel.Task) -> bool:
+        if self._partitioned is not None:
+            return self._partitioned.runs_handlers(task)
         return task is self._task or task.parent_nursery is self._delivery.workers
 
     def _refuse_handler(self, call: str) -> None:
@@ -325,6 +392,26 @@ class Listener:
                 f"{call} waits until the handler has returned, so the handler cannot call it; return STOP, or call it "
                 "from another task"
             )
+
+
+def _deliver_in_transactions(  # noqa: PLR0917 - the first four are bound once
+    call: Any,
+    on_error: OnError,
+    append: Callable[[str, NewEvent], Awaitable[object]],
+    batch: int | None,
+    progress: TransactionalProgress,
+    brake: Brake,
+    *,
+    shares: bool,
+    key: Callable[[Any], Hashable] | None = None,
+) -> tuple[HandlerRunner, Delivery]:
+    """Return the objects that call a handler in the transactions of one checkpoint."""
+    batches: Callable[[HandlerRunner, int], Delivery] = BatchDelivery
+    if shares:
+        call = InTurn(call)
+        batches = partial(SharedTransactionDelivery, in_turn=call)
+    runner = HandlerRunner(partial(progress.handle, call), on_error, brake, progress, append)
+    return runner, make_delivery(runner, batch, 1, key, batches)
 
 
 def _caller() -> trio.lowlevel.Task:

@@ -10,6 +10,7 @@ import trio
 from trio_extreme.checkpoints.base import Checkpoints
 from trio_extreme.checkpoints.texts import BEFORE_FIRST, filter_mark, from_text, split_mark, to_text
 from trio_extreme.errors import DropReason, SubscriptionDropped
+from trio_extreme.listeners.partitions.layouts import refuse_partitions
 from trio_extreme.listeners.stalls import HANDLER, Waits
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import Position
@@ -194,7 +195,10 @@ class Progress:
 
     def _from_text(self, text: str | None) -> int | Position | None:
         where = f"checkpoint {self.name!r} of {self._checkpoints}"
-        return None if text is None else from_text(text, self.stream, where)
+        if text is None:
+            return None
+        refuse_partitions(text, where)
+        return from_text(text, self.stream, where)
 
     def _set_stored(self, text: str | None, default: int | Position | None) -> None:
         self.stored, self._stored_text = self._from_text(text), text

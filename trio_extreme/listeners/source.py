@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterable, Awaitable, Callable
+from contextlib import suppress
 from typing import Any, Literal, NamedTuple
 
 import trio
@@ -147,6 +148,27 @@ class Source:
             return await self._none_left_in_stream(after, checkpoint)
         except UNAVAILABLE:
             return False
+
+    async def has_no_such_between(self, handled: Any, checkpoint: Any, is_such: Callable[[Event], bool]) -> bool:
+        """Like `has_none_between`, but only the events count for which `is_such` is true."""
+        options = {name: self._options[name] for name in ("resolve_links", "credentials")}
+        events: AsyncIterable[Event]
+        if self.stream == ALL:
+            events = self.conn.read_all(start=handled, filter=self.filter, **options)
+        else:
+            events = self.conn.read_stream(self.stream, start=handled + 1, **options)
+        try:
+            with suppress(StreamNotFound):
+                async for event in events:
+                    if event.checkpoint > checkpoint:
+                        break
+                    if event.checkpoint > handled:
+                        if is_such(event):
+                            return False
+                        handled = event.checkpoint
+        except UNAVAILABLE:
+            return False
+        return handled == checkpoint or await self.has_none_between(handled, checkpoint)
 
     async def look_ahead(self, after: int | Position) -> Ahead:
         """Count the events after a checkpoint: all of a stream, and the next few thousand of the log."""

@@ -36,6 +36,22 @@ class ListenerState(Enum):
 
 
 @dataclass(frozen=True, slots=True)
+class PartitionStatus:
+    """The state of one partition of a listener.
+
+    - `state`: WAITING if it does not run in this replica
+    - `place`: the checkpoint up to which its events are handled, or None
+    - `lag_seconds`, `last_error`: as in `ListenerStatus`, but known only to the replica that runs it
+    """
+
+    number: int
+    state: ListenerState
+    place: int | Position | None
+    lag_seconds: float | None
+    last_error: Exception | None
+
+
+@dataclass(frozen=True, slots=True)
 class ListenerStatus:
     """The state of a listener at one moment.
 
@@ -49,6 +65,8 @@ class ListenerStatus:
     - `per_second`: the events handled per second, over the last ten seconds
     - `stalled_since`: when the oldest wait began that has lasted for a minute, as for a handler that hangs or keeps
       failing, in UTC; None if there is none. A WARNING says what it waits for
+    - `partitions`: with `partitions=`, the status of each. `place` and the lag are then those of the slowest one, in
+      any replica, and the other fields are about the partitions of this replica
 
     The end and the lag are None if they are not known, as without a server. A listener that is stuck, paused or waiting
     asks the server for them every second.
@@ -64,6 +82,7 @@ class ListenerStatus:
     per_second: float
     errors: int = 0
     stalled_since: datetime | None = None
+    partitions: tuple[PartitionStatus, ...] = ()
 
 
 class Rate:

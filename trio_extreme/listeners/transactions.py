@@ -14,6 +14,7 @@ from trio_extreme.checkpoints.transactional import RollBack, TransactionalCheckp
 from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.calling import call_handler
 from trio_extreme.listeners.handlers import STOP
+from trio_extreme.listeners.partitions.layouts import refuse_partitions
 from trio_extreme.listeners.progress import STORING, Progress
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import Position
@@ -62,7 +63,8 @@ class TransactionalProgress(Progress):
         text = self._to_text(checkpoint)
         async with self._store.begin(self.name) as db:
             # First, so that a replica's transaction either has ended or has to wait.
-            await self._store.replace(db, self.name, text)
+            former = await self._store.replace(db, self.name, text)
+            refuse_partitions(former or "", f"checkpoint {self.name!r} of {self._store}")
             await call_handler(clear, db, argument="clear")
         self._resets += 1
         self._set_stored(text, checkpoint)

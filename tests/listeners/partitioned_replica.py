@@ -1,0 +1,93 @@
+"""A replica with partitions in a process of its own: `python -m tests.listeners.partitioned_replica URL DSN NUMBER`."""
+
+import argparse
+import os
+import time
+
+import trio
+
+from tests.listeners.partitioned import INSERT, ORDERS, SETUP
+from tests.listeners.replica import HALTS
+from trio_extreme import ALL, Handlers, Listener, PostgresCheckpoints, Settings, Skip, open_connection
+from trio_extreme.checkpoints import postgres_session
+from trio_extreme.listeners.partitions import replica
+from trio_extreme.listeners.partitions.feeds import Feeds
+from trio_extreme.listeners.partitions.locks import Locks
+from trio_extreme.listeners.partitions.sharing import plan
+
+
+def plant_shared_locks():
+    """Let every replica believe that it owns partitions which another has. The rows alone must keep the model exact."""
+    take_census = Locks.take_census
+
+    async def try_take(self, number):
+        self.owned.add(number)
+        return True
+
+    async def see_no_owner(self, stored):
+        return (await take_census(self, stored))._replace(owned=set())
+
+    def take_all(pid, asked, stored, census):
+        return plan(pid, asked, stored, census)._replace(share=stored.partitions)
+
+    async def release(self, number):
+        self.owned.remove(number)
+
+    replica.plan = take_all
+    Locks.try_take, Locks.take_census, Locks.release = try_take, see_no_owner, release
+
+
+def plant_two_owners():
+    """The same, and a transaction moves a row from any text."""
+    plant_shared_locks()
+    postgres_session._UPDATE = postgres_session._UPDATE.replace("AND checkpoint = %s", "AND checkpoint || %s <> ''")
+
+
+def plant_passed_event():
+    """Let a partition that is taken over join the running feed, past the events that came while it was another's."""
+    find_feed = Feeds._find_feed
+    Feeds._find_feed = lambda self, after: next((f for f in self._running if f.queues), None) or find_feed(self, after)
+
+
+BUGS = {"shared_locks": plant_shared_locks, "two_owners": plant_two_owners, "passed_event": plant_passed_event}
+KEYS = {0: {}, 1: {"key": lambda event: event.stream[::-1]}}
+
+
+async def main(arguments):
+    handlers, halts = Handlers(), [HALTS[arguments.halt]] if arguments.halt else []
+
+    @handlers.otherwise
+    async def insert(event, db):
+        await db.execute(INSERT, [event.stream, event.number, os.getpid()])
+        if halts:
+            await db.run(halts.pop())
+        # So that faults often hit an open transaction, though not during a whole rebuild.
+        if time.time() - event.created.timestamp() < 1:
+            await trio.sleep(0.05)
+
+    store = PostgresCheckpoints(
+        arguments.dsn, setup=f"{SETUP}; CREATE TABLE IF NOT EXISTS seen (number INTEGER, pid INTEGER)", timeout=2
+    )
+    settings = Settings.from_url(arguments.url).replace(max_reconnect_delay=0.5, opening_timeout=600)
+    # With Skip, a lost database that is taken for the handler's fault loses an event.
+    options = {"name": "sales", "filter": ORDERS, "batch": 20, "on_error": Skip(), "concurrency": 3}
+    async with open_connection(settings) as conn, trio.open_nursery() as nursery:
+        options |= KEYS[arguments.key]
+        await nursery.start(
+            Listener(conn, ALL, handlers, checkpoints=store, partitions=arguments.number, **options).run
+        )
+        print("started", flush=True)
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser()
+    parser.add_argument("url")
+    parser.add_argument("dsn")
+    parser.add_argument("number", type=int, help="of partitions")
+    parser.add_argument("--key", type=int, choices=KEYS, default=0)
+    parser.add_argument("--halt", choices=HALTS, help="where the first transaction stands still")
+    parser.add_argument("--bug", choices=BUGS, help="a bug to plant")
+    given = parser.parse_args()
+    if given.bug:
+        BUGS[given.bug]()
+    trio.run(main, given)

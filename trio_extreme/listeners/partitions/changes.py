@@ -1,0 +1,51 @@
+"""Storing the first row of a listener with partitions, and changing its layout."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+
+from trio_extreme.checkpoints.base import CheckpointMoved
+from trio_extreme.errors import CheckpointError
+from trio_extreme.listeners.failures import Outage
+from trio_extreme.listeners.partitions.layouts import Layout, Stored, level_rows
+from trio_extreme.listeners.partitions.options import Options
+from trio_extreme.listeners.partitions.pool import Pool
+from trio_extreme.listeners.partitions.rows import replace_rows
+from trio_extreme.model.values import END
+
+logger = logging.getLogger("trio_extreme.listeners")
+
+
+async def store_start(options: Options, pool: Pool) -> None:
+    """Store the checkpoint that `start` asks for, unless another replica is faster."""
+    source, outage = options.source, Outage(f"listener {options.name!r}", "the server")
+    start = await source.find_end(outage) if source.start is END else source.rebuilt
+    await _replace(options, pool, {}, options.rows_at(start))
+
+
+async def change_layout(options: Options, pool: Pool, stored: Stored, layout: Layout) -> None:
+    """Replace rows that have no event left before the furthest one, unless they have moved since."""
+    furthest = stored.texts[stored.checkpoints.index(max(stored.checkpoints))]
+    former = {number: stored.layout.prefix + text for number, text in enumerate(stored.texts)}
+    if await _replace(options, pool, former, level_rows(layout, furthest)):
+        msg = "listener %r has changed from %d to %d partitions at %s"
+        logger.info(msg, options.name, stored.layout.partitions, layout.partitions, furthest)
+
+
+def other_key_error(options: Options, layout: Layout) -> CheckpointError:
+    return CheckpointError(
+        f"{options.where} has {layout.partitions} partitions by key_version={layout.key_version!r}, which are at "
+        f"different places, so key_version={options.key_version!r} would skip or repeat events: run a replica with "
+        "the former key at the same time, or before, with partitions=1"
+    )
+
+
+async def _replace(options: Options, pool: Pool, former: dict[int, str], rows: dict[int, str]) -> bool:
+    """Replace all rows if they are still the former ones. Return whether they were."""
+    with suppress(CheckpointMoved):
+        async with pool.borrow() as session, session.open_transaction(None):
+            if await replace_rows(session, rows) != former:
+                raise CheckpointMoved.of(options.name, options.store)
+        return True
+    return False

@@ -1,0 +1,91 @@
+"""The arguments of a listener with partitions, and their checks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from trio_extreme.checkpoints.postgres_session import PostgresSession
+from trio_extreme.checkpoints.postgres_store import PostgresStore
+from trio_extreme.checkpoints.texts import filter_mark, to_text
+from trio_extreme.errors import InvalidArgument, refuse
+from trio_extreme.listeners.delivery import Brake, Delivery, HandlerRunner
+from trio_extreme.listeners.parking import is_parked_by
+from trio_extreme.listeners.partitions.layouts import KEY_VERSION, Layout, partition_of, stream_of
+from trio_extreme.listeners.source import Source
+from trio_extreme.listeners.transactions import TransactionalProgress
+from trio_extreme.model.events import Event
+from trio_extreme.model.values import ALL, Position, is_integer
+
+CONNECTIONS = 16
+"""How many transactions a replica runs at a time, unless `concurrency` is given."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Options:
+    """What all parts of a listener with partitions need to know."""
+
+    name: str
+    source: Source
+    store: PostgresStore[Any]
+    partitions: int
+    key: Callable[[Event], object] | None
+    key_version: str
+    connections: int
+    batch: int | None
+    #: Returns the objects that call the handler for one partition.
+    make_delivery: Callable[[TransactionalProgress, Brake], tuple[HandlerRunner, Delivery]]
+
+    @property
+    def layout(self) -> Layout:
+        """The layout that this replica asks for."""
+        return Layout.of(self.partitions, self.key_version)
+
+    @property
+    def where(self) -> str:
+        """The checkpoint, as errors name it."""
+        return f"checkpoint {self.name!r} of {self.store}"
+
+    def rows_at(self, checkpoint: int | Position) -> dict[int, str]:
+        """Return the rows with which the listener starts after a checkpoint: a single partition."""
+        return {0: to_text(checkpoint, self.source.stream) + filter_mark(self.source.filter)}
+
+    def open_session(self, *, is_concurrent: bool = False) -> AbstractAsyncContextManager[PostgresSession]:
+        """Return a context manager for a new connection to the database, without any lock."""
+        return self.store._open_session(self.name, is_concurrent=is_concurrent)  # noqa: SLF001 - no part of the interface
+
+    def router(self, layout: Layout) -> Callable[[Event], int]:
+        """Return the function that gives an event's partition in a layout that suits the key."""
+        key = stream_of if self.key is None else self._key_in_log if self.source.stream == ALL else self.key
+        return partial(partition_of, key=key, partitions=layout.partitions)
+
+    def _key_in_log(self, event: Event) -> object:
+        assert self.key is not None
+        # The listener's own links come back in the log, and have none of the data that a key may read.
+        return stream_of(event) if is_parked_by(event, self.name) else self.key(event)
+
+
+def check_store(store: object) -> PostgresStore[Any]:
+    if not isinstance(store, PostgresStore) or not store._is_postgres:  # noqa: SLF001 - no part of the interface
+        raise InvalidArgument(
+            f"partitions= needs the locks of PostgreSQL, and this {type(store).__name__} has none: use "
+            "PostgresCheckpoints, or the store for SQLAlchemy or Django with a PostgreSQL database"
+        )
+    return store
+
+
+def check_key(key: object, version: object) -> str:
+    """Return the version of a key, as it is stored."""
+    if key is None:
+        if version is not None:
+            raise InvalidArgument(f"key_version={version!r} names a version of key=; without one, leave it out")
+        return "stream"
+    if not callable(key):
+        refuse("key", "a function that takes an event", key)
+    text = "1" if version is None else str(version) if is_integer(version, 0) else version
+    if not isinstance(text, str) or not KEY_VERSION.fullmatch(text):
+        refuse("key_version", "a whole number, or up to 40 letters, digits, dots, dashes and underscores", version)
+    return text

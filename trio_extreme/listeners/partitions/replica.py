@@ -1,0 +1,269 @@
+"""The task of a listener with partitions. It follows the plan of `sharing.py`, four times a second."""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+
+import trio
+
+from trio_extreme.checkpoints.base import DatabaseUnavailable
+from trio_extreme.checkpoints.postgres_session import PostgresSession
+from trio_extreme.listeners.control import Control
+from trio_extreme.listeners.failures import Outage
+from trio_extreme.listeners.partitions.changes import change_layout, other_key_error, store_start
+from trio_extreme.listeners.partitions.feeds import MAX_EVENTS, Feeds
+from trio_extreme.listeners.partitions.layouts import Layout, Stored
+from trio_extreme.listeners.partitions.locks import Locks
+from trio_extreme.listeners.partitions.options import Options
+from trio_extreme.listeners.partitions.pool import Pool
+from trio_extreme.listeners.partitions.sharing import Census, Plan, plan
+from trio_extreme.listeners.partitions.view import View
+from trio_extreme.listeners.partitions.worker import PartitionRow, Worker
+from trio_extreme.listeners.stalls import Waits
+from trio_extreme.listeners.status import ListenerState
+from trio_extreme.net.nursery import open_first_error_nursery
+
+logger = logging.getLogger("trio_extreme.listeners")
+
+_INTERVAL = 0.25
+_DATABASE_DELAY = 0.5
+
+_LEAVING_TIME = 2.0
+"""Seconds after which a partition that is still in its transaction stays, and another is released instead."""
+
+
+class Replica:
+    """Takes, runs and releases partitions. After the database was lost, it starts again from the stored rows."""
+
+    def __init__(self, options: Options, control: Control) -> None:
+        self.waits = Waits(f"listener {options.name!r}")
+        self.view = View(options, self.waits)
+        self.has_run = False
+        #: This replica halts all others, and no partition runs. Or a listener without partitions has the name.
+        self.is_quiet = False
+        #: Tasks wait here for a change of `is_quiet` or of the state.
+        self.changed = trio.lowlevel.ParkingLot()
+        self.pool: Pool
+        self._options = options
+        self._control = control
+        self._locks: Locks
+        self._nursery: trio.Nursery
+        self._task_status: trio.TaskStatus[None] | None = None
+        self._is_due = trio.Event()
+        self._is_stopping = self._has_warned_of_deadlock = self._has_warned_of_key = False
+        # What the last step was waiting for, if anything.
+        self._obstacle: str | None = None
+
+    def wake(self) -> None:
+        """Take the next step at once."""
+        self._is_due.set()
+
+    async def run(self, task_status: trio.TaskStatus[None]) -> None:
+        self._task_status, self.has_run, self._is_stopping = task_status, True, False
+        self.view.watch.has_ended, self.view.state = False, ListenerState.WAITING
+        try:
+            async with self.waits.watched(), open_first_error_nursery(self._log_further_error) as nursery:
+                nursery.start_soon(self.view.watch_lag)
+                await self._connect_and_work()
+                nursery.cancel_scope.cancel()
+        finally:
+            self.view.watch.end()
+            self._set_state(ListenerState.STOPPED)
+
+    async def _connect_and_work(self) -> None:
+        options, outage = self._options, Outage(self.waits.who, "its database")
+        while True:
+            opening = options.open_session()
+            try:
+                async with self.waits.around(opening, "its store to connect", "its store to disconnect") as session:
+                    await self._work(session)
+            except DatabaseUnavailable as error:
+                if self.view.state is not ListenerState.OFFLINE:
+                    outage.end()
+                outage.note(error)
+                self.view.last_error = error
+                self._set_state(ListenerState.OFFLINE)
+            else:
+                return
+            await trio.sleep(_DATABASE_DELAY)
+
+    async def _work(self, session: PostgresSession) -> None:
+        options = self._options
+        self._locks = Locks(session, options.layout, options.key_version)
+        open_session = partial(options.open_session, is_concurrent=True)
+        async with open_first_error_nursery(self._log_further_error) as connections:
+            self.pool = Pool(connections, open_session, self._locks.adopt, options.connections, self.waits.who)
+            try:
+                async with open_first_error_nursery(self._log_further_error) as self._nursery:
+                    self._nursery.start_soon(self.view.watch.run, session)
+                    with self.waits.probing(lambda: self._obstacle):
+                        await self._join()
+                        await self._share()
+                    self._nursery.cancel_scope.cancel()
+            finally:
+                self.is_quiet = False
+                await self._control.stop_working()  # noqa: ASYNC102 - it is shielded
+                self.pool.close()
+            connections.cancel_scope.cancel()
+
+    async def _join(self) -> None:
+        self._obstacle = "its database to answer"
+        await self._locks.announce()
+        while not await self._locks.try_join():
+            await self.view.watch.look()
+            self._obstacle = "the replica without partitions to end" if self.view.has_lag else None
+            self._set_state(ListenerState.WAITING, is_quiet=True)
+            self._report_started()
+            await trio.sleep(_INTERVAL)
+        self.is_quiet, self._control.is_working, self._obstacle = False, True, None
+        self.view.feeds = None
+
+    async def _share(self) -> None:
+        while not self._is_stopping or self.view.workers:
+            self._is_due = trio.Event()
+            with self.waits.of("its database, or the server, to answer while it shares the partitions"):
+                await self._step()
+            with trio.move_on_after(_INTERVAL):
+                await self._is_due.wait()
+
+    async def _step(self) -> None:
+        options, locks, view = self._options, self._locks, self.view
+        is_halting = self._control.is_paused or self._control.intervention == "patched"
+        self.is_quiet &= is_halting
+        await locks.set_halting(is_halting=is_halting)
+        stored = await view.watch.look()
+        if stored is None:
+            if view.feeds is not None:
+                logger.warning("%s starts again from the beginning: all its checkpoints were deleted", self.waits.who)
+            await store_start(options, self.pool)
+            self.wake()
+            return
+        feeds = self._enter(stored.layout)
+        census = await locks.take_census(stored.layout)
+        todo = Plan(0) if self._is_stopping else plan(locks.replica, options.layout, stored.layout, census)
+        numbers = set(range(stored.layout.partitions))
+        if todo.change is not None and locks.owned >= numbers:
+            taken = [worker.taken for worker in view.workers.values() if worker.taken is not None]
+            feeds.limit = max([*stored.checkpoints, *taken])
+            if await self._try_change(stored, todo.change):
+                return
+        else:
+            feeds.limit = None
+        await self._keep(todo.share, stored.layout, feeds)
+        for number in sorted(numbers - census.owned - locks.owned):
+            if len(locks.owned) < todo.share and await locks.try_take(number):
+                self.wake()
+        self.pool.shrink(len(locks.owned) + is_halting)
+        self._report(stored.layout, census)
+
+    def _report(self, layout: Layout, census: Census) -> None:
+        """Tell other tasks, and the log, where the last step has left this replica."""
+        view, locks = self.view, self._locks
+        view.sample()
+        state = ListenerState.PAUSED if census.is_halted else ListenerState.WAITING
+        self._set_state(
+            state if self._control.intervention is None else ListenerState.PATCHING,
+            is_quiet=locks.is_halting and not (census.owned or view.workers),
+        )
+        self._obstacle = None
+        if not layout.suits(self._options.key_version):
+            self._obstacle = f"a replica with key_version={layout.key_version!r} to level the partitions"
+        elif not locks.owned:
+            self._report_started()
+        if census.is_halted and view.has_lag:
+            self._obstacle = "resume(), or the end of a patch, in this replica or another; events are left"
+
+    def _set_state(self, state: ListenerState, *, is_quiet: bool = False) -> None:
+        self.view.state, self.is_quiet = state, is_quiet
+        self.changed.unpark_all()
+
+    def _report_started(self) -> None:
+        if self._task_status is not None:
+            self._task_status.started()
+            self._task_status = None
+
+    # --- the layout
+
+    def _enter(self, layout: Layout) -> Feeds:
+        """Return the feeds for the stored layout. If it is new, the partitions of the former one end."""
+        options, view = self._options, self.view
+        if view.feeds is not None and view.feeds[0] == layout:
+            return view.feeds[1]
+        for worker in view.workers.values():
+            worker.leave()
+        max_events = max(MAX_EVENTS, 2 * (options.batch or 1) * layout.partitions)
+        router = options.router(layout)
+        feeds = Feeds(
+            self._nursery,
+            options.source,
+            router,
+            max_events=max_events,
+            waits=self.waits,
+            on_answer=self._report_started,
+        )
+        view.feeds = layout, feeds
+        return feeds
+
+    async def _try_change(self, stored: Stored, layout: Layout) -> bool:
+        """Change the layout if the partitions are level. Return whether they were."""
+        options = self._options
+        if await self.view.has_reached(stored, max(stored.checkpoints), asks_server=True):
+            await change_layout(options, self.pool, stored, layout)
+            self.wake()
+            return True
+        if not stored.layout.suits(options.key_version) and options.source.conn.is_connected:
+            if self._task_status is not None:
+                raise other_key_error(options, stored.layout)
+            # A replica with the stored key may be about to connect again.
+            if not self._has_warned_of_key:
+                self._has_warned_of_key = True
+                logger.warning("%s", other_key_error(options, stored.layout))
+        return False
+
+    # --- the partitions
+
+    async def _keep(self, share: int, layout: Layout, feeds: Feeds) -> None:
+        """Run as many of the owned partitions as the share allows, and release the others."""
+        workers, now = self.view.workers, trio.current_time()
+        staying = [worker for worker in workers.values() if now - worker.leaving_since > _LEAVING_TIME]
+        active = [worker for worker in workers.values() if not worker.brake.pulled]
+        # A slow partition would keep the other replica waiting.
+        for worker in sorted(active, key=lambda each: each.waiting, reverse=True)[max(0, share - len(staying)) :]:
+            worker.leave()
+        room = share - len(workers)
+        for number in sorted(self._locks.owned - workers.keys()):
+            if room <= 0 or number >= layout.partitions or self._is_stopping:
+                await self._locks.release(number)
+                self.wake()
+                continue
+            room -= 1
+            if layout.suits(self._options.key_version):
+                row = PartitionRow(self._options, layout, number, self.view.watch, self.pool)
+                workers[number] = Worker(row, feeds, self._warn_of_deadlock)
+                self._nursery.start_soon(self._run_worker, workers[number])
+
+    async def _run_worker(self, worker: Worker) -> None:
+        try:
+            await worker.run()
+        finally:
+            self.view.retire(worker)
+            self.wake()
+            if worker.brake.stopped:
+                self._is_stopping = True
+                for other in self.view.workers.values():
+                    other.leave()
+
+    def _warn_of_deadlock(self) -> None:
+        if not self._has_warned_of_deadlock:
+            self._has_warned_of_deadlock = True
+            logger.warning(
+                "%s had a deadlock, and handles those events again. If handlers of different partitions change the "
+                "same rows, that is slower than one listener: choose a key= that gives each row one partition, or "
+                "leave out partitions=",
+                self.waits.who,
+            )
+
+    def _log_further_error(self, error: Exception) -> None:
+        if not isinstance(error, DatabaseUnavailable):
+            logger.error("%s also failed with %s", self.waits.who, type(error).__name__)

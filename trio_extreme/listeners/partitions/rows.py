@@ -1,0 +1,92 @@
+"""Reading and replacing all rows of a listener with partitions."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import NoReturn
+
+import trio
+
+from trio_extreme.checkpoints.postgres_session import PostgresSession
+from trio_extreme.listeners.partitions.layouts import Stored, parse_rows, row_name, row_prefix
+
+_SELECT = """
+    SELECT name, checkpoint FROM {} WHERE (name = %s OR starts_with(name, %s)) AND tableoid = {} ORDER BY name
+"""
+# A row that does not exist cannot be locked.
+_LOCK_FIRST = """
+    INSERT INTO {} (name, checkpoint) VALUES (%s, '') ON CONFLICT (name) DO UPDATE SET name = excluded.name
+    RETURNING name
+"""
+_WRITE = """
+    INSERT INTO {} (name, checkpoint) SELECT * FROM json_each_text(CAST(CAST(%s AS text) AS json))
+    ON CONFLICT (name) DO UPDATE SET checkpoint = excluded.checkpoint RETURNING name
+"""
+
+_LOAD_DELAY = 0.01
+"""Seconds between two loads at least."""
+
+
+async def load_rows(session: PostgresSession, stream: str, where: str) -> Stored | None:
+    """Return the checkpoints of all partitions, or None if the listener has stored none."""
+    rows = await _select(session)
+    if not rows:
+        # It raises if the table was dropped or replaced.
+        await session.load()
+    return parse_rows(rows, stream, where)
+
+
+async def replace_rows(session: PostgresSession, rows: Mapping[int, str]) -> dict[int, str]:
+    """Replace all rows in the open transaction, and return the former ones. It waits for their own transactions."""
+    # Only the holder of the first row adds others, so the next statement finds them all.
+    await session.query(_LOCK_FIRST.format(session.table), session.name)
+    former = await _select(session, "FOR UPDATE")
+    texts = {row_name(session.name, number): rows.get(number, "") for number in {*former, *rows}}
+    await session.query(_WRITE.format(session.table), json.dumps(texts))
+    return former
+
+
+async def _select(session: PostgresSession, locking: str = "") -> dict[int, str]:
+    """Return the text of each partition whose row is not empty."""
+    name, prefix = session.name, row_prefix(session.name)
+    found = await session.query(_SELECT.format(session.table, session.table_id) + locking, name, prefix)
+    numbered = (("0" if row == name else row.removeprefix(prefix), text) for row, text in found)
+    return {int(number): text for number, text in numbered if text and number.isdecimal()}
+
+
+class RowWatch:
+    """Loads the rows in one task, for all that ask. So a task that is cancelled never disturbs the connection."""
+
+    def __init__(self, stream: str, where: str) -> None:
+        #: The result of the last load. Any thread may read it.
+        self.latest: Stored | None = None
+        self.has_ended = False
+        self._stream = stream
+        self._where = where
+        self._begun = self._done = self._wanted = 0
+        self._asked = trio.lowlevel.ParkingLot()
+        self._answered = trio.lowlevel.ParkingLot()
+
+    async def look(self) -> Stored | None:
+        """Return the result of a load that begins after this call, or the last one if the listener has ended."""
+        await trio.lowlevel.checkpoint_if_cancelled()
+        wanted = self._wanted = self._begun + 1
+        self._asked.unpark()
+        while self._done < wanted and not self.has_ended:
+            await self._answered.park()
+        return self.latest
+
+    async def run(self, session: PostgresSession) -> NoReturn:
+        while True:
+            while self._done >= self._wanted:
+                await self._asked.park()
+            self._begun += 1
+            self.latest = await load_rows(session, self._stream, self._where)
+            self._done = self._begun
+            self._answered.unpark_all()
+            await trio.sleep(_LOAD_DELAY)
+
+    def end(self) -> None:
+        self.has_ended = True
+        self._answered.unpark_all()

@@ -1,0 +1,188 @@
+"""The task of one partition. It calls the handler as a listener without partitions does."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from dataclasses import dataclass
+from functools import partial
+from math import inf
+from typing import Any
+
+import trio
+
+from trio_extreme.checkpoints.base import CheckpointMoved, DatabaseUnavailable
+from trio_extreme.checkpoints.sql import Move
+from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
+from trio_extreme.listeners.delivery import Brake
+from trio_extreme.listeners.failures import Outage
+from trio_extreme.listeners.partitions.feeds import Feeds, Queue, index_after
+from trio_extreme.listeners.partitions.layouts import Layout, row_name
+from trio_extreme.listeners.partitions.options import Options
+from trio_extreme.listeners.partitions.pool import Pool, is_deadlock
+from trio_extreme.listeners.partitions.rows import RowWatch
+from trio_extreme.listeners.status import ListenerState
+from trio_extreme.listeners.transactions import TransactionalProgress
+from trio_extreme.model.events import Event
+from trio_extreme.net.nursery import open_first_error_nursery
+
+_IDLE_TIME = 1.0
+"""Seconds without an event after which a partition moves its checkpoint past the events of the others."""
+
+_DATABASE_DELAY = 0.5
+
+_EVENTS_AT_ONCE = 16
+"""How many events are taken from the queue at a time, without `batch`."""
+
+
+@dataclass(eq=False, repr=False)
+class PartitionRow(TransactionalCheckpoints[Any]):
+    """The row of one partition in one layout, as a store with a single checkpoint."""
+
+    options: Options
+    layout: Layout
+    number: int
+    watch: RowWatch
+    pool: Pool
+
+    def __repr__(self) -> str:
+        return repr(self.options.store)
+
+    def new_progress(self) -> TransactionalProgress:
+        source = self.options.source
+        progress = TransactionalProgress(self, self.options.name, source.stream, source.filter)
+        progress.waits.who = f"partition {self.number} of {progress.waits.who}"
+        return progress
+
+    async def load(self, name: str) -> str:
+        stored = await self.watch.look()
+        if stored is None or stored.layout != self.layout:
+            raise CheckpointMoved.of(name, self)
+        return stored.texts[self.number]
+
+    @asynccontextmanager
+    async def transaction(self, name: str, old: str | None, new: str) -> AsyncIterator[Any]:
+        prefix = self.layout.prefix
+        move = Move(f"{prefix}{old}", f"{prefix}{new}", row_name(name, self.number))
+        async with self.pool.borrow() as session, session.open_transaction(move) as db:
+            yield db
+
+    def begin(self, name: str) -> AbstractAsyncContextManager[Any]:
+        return self.options.store.begin(name)
+
+    async def replace(self, db: Any, name: str, checkpoint: str) -> str | None:
+        return await self.options.store.replace(db, row_name(name, self.number), self.layout.prefix + checkpoint)
+
+
+class Worker:
+    """Handles the events of one partition until its brake is pulled. Any thread may read its properties."""
+
+    def __init__(self, row: PartitionRow, feeds: Feeds, on_deadlock: Callable[[], None]) -> None:
+        self.layout, self.number = row.layout, row.number
+        self.brake = Brake()
+        self.progress = row.new_progress()
+        self.runner, self._delivery = row.options.make_delivery(self.progress, self.brake)
+        self.task: trio.lowlevel.Task | None = None
+        #: When it was asked to leave.
+        self.leaving_since = inf
+        self._feeds = feeds
+        self._most = row.options.batch or _EVENTS_AT_ONCE
+        self._on_deadlock = on_deadlock
+        self._queue: Queue | None = None
+        # The events that were taken from the queue last.
+        self._events: Sequence[Event] = ()
+        self._is_offline = False
+
+    def leave(self) -> None:
+        """End after the current transaction."""
+        self.leaving_since = min(self.leaving_since, trio.current_time())
+        self.brake.pull()
+
+    @property
+    def taken(self) -> Any:
+        """The checkpoint up to which it may handle events without asking for more, or None."""
+        return None if self._queue is None else self._queue.taken
+
+    @property
+    def oldest(self) -> Event | None:
+        """The event that it is handling."""
+        left = self._left()
+        return left[0] if left else None
+
+    @property
+    def waiting(self) -> int:
+        """The number of events that it has received and not handled."""
+        queue = self._queue
+        return len(self._left()) + (0 if queue is None else queue.count)
+
+    @property
+    def state(self) -> ListenerState:
+        if self._is_offline:
+            return ListenerState.OFFLINE
+        queue, oldest = self._queue, self.oldest
+        feed = None if queue is None else queue.feed
+        live_since = None if feed is None else feed.live_since
+        is_live = live_since is not None and (oldest is None or oldest.checkpoint > live_since)
+        return ListenerState.LIVE if is_live else ListenerState.CATCHING_UP
+
+    def _left(self) -> Sequence[Event]:
+        events = self._events
+        return events[index_after(events, self.progress.checkpoint) :]
+
+    async def run(self) -> None:
+        self.task = trio.lowlevel.current_task()
+        progress = self.progress
+        outage, stored = Outage(progress.waits.who, "its database"), None
+        async with progress.waits.watched():
+            while not self.brake.pulled:
+                try:
+                    await self._load_and_work()
+                except CheckpointMoved:
+                    # After a rebuild, a failover or a commit that got no answer, the stored checkpoint counts.
+                    continue
+                except DatabaseUnavailable as error:
+                    if is_deadlock(error):
+                        self._on_deadlock()
+                    else:
+                        if progress.stored != stored:
+                            outage.end()
+                        outage.note(error)
+                    self.runner.last_error, stored, self._is_offline = error, progress.stored, True
+                else:
+                    return
+                with self.brake.waiting():
+                    await trio.sleep(_DATABASE_DELAY)
+
+    async def _load_and_work(self) -> None:
+        progress = self.progress
+        is_first = progress.stored is None
+        await progress.load(None)
+        if is_first and self.number == 0:
+            progress.warn_of_other_filter()
+        self._is_offline = False
+        try:
+            async with open_first_error_nursery(self.runner.log_further_error) as nursery:
+                nursery.start_soon(partial(progress.watch, standby=True))
+                with self._feeds.open_queue(self.number, progress.checkpoint) as self._queue:
+                    await self._work(self._queue)
+                nursery.cancel_scope.cancel()
+        finally:
+            self._queue, self._events = None, ()
+
+    async def _work(self, queue: Queue) -> None:
+        while not self.brake.pulled:
+            self._events = self._feeds.take(queue, self._most)
+            if self._events:
+                await self._delivery.deliver(self._events)
+                continue
+            with self.brake.waiting(trio.current_time() + _IDLE_TIME) as scope:
+                await queue.arrival.park()
+            if scope.cancelled_caught:
+                await self._pass_foreign_events(queue)
+
+    async def _pass_foreign_events(self, queue: Queue) -> None:
+        limit = self._feeds.limit
+        checkpoint = queue.received if limit is None else min(queue.received, limit)
+        if not queue.count and checkpoint > self.progress.checkpoint:
+            self.progress.advance(checkpoint, 0)
+        await self.progress.store()
