@@ -11,6 +11,7 @@ from trio_extreme.checkpoints.texts import from_text
 from trio_extreme.client.connection import Connection
 from trio_extreme.copying.markers import MOVED, Landmarks, Marker, find_event, find_landmarks, parse_marker
 from trio_extreme.copying.pair import Pair, find_pair
+from trio_extreme.copying.partitioned import first_of, load_whole, store_whole, translate_whole
 from trio_extreme.copying.positions import BEFORE_STREAM, Positions
 from trio_extreme.copying.repeats import warn_listener
 from trio_extreme.copying.servers import Server, Source
@@ -53,7 +54,8 @@ async def move_checkpoints(
 
     The listeners must be stopped. Each checkpoint is translated once, however often this is called or cancelled: the
     store has a marker for it under `NAME:moved`. One that was translated for a target that you have abandoned is
-    translated again from what it was on the source.
+    translated again from what it was on the source. The partitions of a listener are translated together, and
+    returned as a JSON list.
 
     Raises `CheckpointError` for a name without a checkpoint, for a listener that has gone on with another server, and
     as `translate_checkpoint` does. The error names each such listener, and the others are translated all the same.
@@ -144,7 +146,7 @@ class Mover:
         store, marker_name = self.checkpoints, name + MOVED
         where = f"checkpoint {name!r} of {store}"
         async with store.hold(name), store.hold(marker_name):
-            stored = await store.load(name)
+            stored = await load_whole(store, name)
             if stored is None:
                 raise CheckpointError(f"{where} does not exist; give only the names of listeners that have stored one")
             marker = parse_marker(text, marker_name) if (text := await store.load(marker_name)) else None
@@ -157,7 +159,7 @@ class Mover:
                 marker = await self._translate(marker_name, stored, original, where)
             text = marker.complete(stored)
             if text != stored:
-                await store.store(name, text)
+                await store_whole(store, name, text)
             if text == marker.translated and not marker.is_done:
                 # The listener may come to a checkpoint on the target that reads like the old one.
                 await store.store(marker_name, str(replace(marker, is_done=True)))
@@ -172,7 +174,9 @@ class Mover:
         if not isinstance(pair.source, Server):
             # If it is refused, its listener starts over on the target. No later run may take that for the backup's.
             await self.checkpoints.store(marker_name, str(marker))
-        marker.translated = await self.translate_text(self.positions, original, where)
+        marker.translated = await translate_whole(
+            original, lambda text: self.translate_text(self.positions, text, where)
+        )
         await self.checkpoints.store(marker_name, str(marker))
         return marker
 
@@ -204,7 +208,7 @@ class Mover:
     async def _examine_moved(self, marker: Marker, marker_name: str, text: str, where: str) -> None:
         """Say what still holds for a checkpoint that was translated to this target. Raise if it is the source's."""
         positions = self.positions
-        _, checkpoint = parse_text(text, where)
+        _, checkpoint = parse_text(first_of(text), where)
         where = f"{where} ({text})"
         if text != marker.translated:
             remedy = f"if its listener last ran on the source, {_AGAIN.format(marker_name)}"
@@ -212,7 +216,7 @@ class Mover:
                 problem = "it was translated before, but only the source has an event at that position"
                 raise CheckpointError(f"{where} is not translated: {problem}; {remedy}")
             positions.notice(f"{where} was translated before and has changed since, so it stays as it is; {remedy}")
-        await _warn_of_repeats(positions, *parse_text(marker.original, where), where)
+        await _warn_of_repeats(positions, *parse_text(first_of(marker.original), where), where)
 
     async def _is_only_in_source(self, position: Position) -> bool:
         pair = self.positions.pair
