@@ -1,0 +1,180 @@
+"""Listeners with 16 partitions beside one without, and the memory while one is stuck. `benchmarks.postgres` calls it.
+
+Each event is counted in one of 1,000 rows, whose number is its key. The clock starts when all connections are open.
+A figure is the median of the ratios within the rounds. As a program, this is the relay that delays the database.
+"""
+
+from __future__ import annotations
+
+import re
+import socket
+import sys
+import threading
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from statistics import median
+from typing import NamedTuple
+
+import psycopg
+import trio
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+from benchmarks.library import settings
+from benchmarks.peer import EVENT_SIZE, STORED_STREAM, running, running_peer
+from trio_extreme import Event, Handlers, Listener, PostgresCheckpoints, PostgresTransaction, open_connection
+
+PARTITIONS = 16
+_KEYS = 1000
+_DELAY = 0.001
+_SETUP = "CREATE TABLE IF NOT EXISTS counts (key INTEGER PRIMARY KEY, many INTEGER)"
+_COUNT = "INSERT INTO counts VALUES (%s, 1) ON CONFLICT (key) DO UPDATE SET many = counts.many + 1"
+
+
+class Case(NamedTuple):
+    """A kind of work, and the events of a round without partitions. With them, it has ten times as many."""
+
+    title: str
+    seconds: float
+    batch: int | None
+    is_far: bool
+    events: int
+
+
+CASES = [
+    Case("the handler waits 5 ms", 0.005, None, is_far=False, events=500),
+    Case("the handler waits 5 ms, `batch=500`", 0.005, 500, is_far=False, events=1000),
+    Case("the database is 1 ms away, `batch=500`", 0, 500, is_far=True, events=3000),
+]
+
+
+def _key(event: Event) -> int:
+    return event.number % _KEYS
+
+
+async def _time(dsn: str, port: int, case: Case, events: int, partitions: int | None) -> float:
+    handlers, arrived, go = Handlers(), [], trio.Event()
+
+    @handlers.otherwise
+    async def count(event: Event, db: PostgresTransaction) -> None:
+        if not go.is_set():
+            arrived.append(time.perf_counter())
+            if len(arrived) == (partitions or 1):
+                go.set()
+            await go.wait()
+        if case.seconds:
+            await trio.sleep(case.seconds)
+        await db.execute(_COUNT, [event.json()["number"] % _KEYS])
+
+    store, key = PostgresCheckpoints(dsn, setup=_SETUP), _key if partitions else None
+    async with open_connection(settings(port)) as conn, trio.open_nursery() as nursery:
+        listener = Listener(
+            conn, STORED_STREAM, handlers, checkpoints=store, batch=case.batch, partitions=partitions, key=key
+        )
+        await nursery.start(listener.run)
+        while listener.status.handled < events:  # noqa: ASYNC110 - `reached` looks less often in a long wait
+            await trio.sleep(0.02)
+        seconds = time.perf_counter() - arrived[-1]
+        nursery.cancel_scope.cancel()
+    return seconds
+
+
+def _rate(dsn: str, far_dsn: str, case: Case, partitions: int | None) -> float:
+    events = case.events * (10 if partitions else 1)
+    with running_peer(events, EVENT_SIZE) as port:
+        rate = events / trio.run(_time, far_dsn if case.is_far else dsn, port, case, events, partitions)
+    with psycopg.connect(dsn) as connection:
+        assert connection.execute("SELECT sum(many) FROM counts").fetchone() == (events,)
+        connection.execute("TRUNCATE counts, trio_extreme_checkpoints")
+    print(f"{case.title}, {partitions or 'no'} partitions: {rate:,.0f} events/s", file=sys.stderr)
+    return rate
+
+
+def compare(dsn: str, cases: Sequence[Case], rounds: int) -> list[str]:
+    """Return a row for each case: the median rates without and with partitions, and their ratio."""
+    rows = []
+    with running("benchmarks.partitions", str(conninfo_to_dict(dsn)["port"])) as (port, _):
+        far_dsn = make_conninfo(dsn, port=port)
+        for case in cases:
+            rates = [[_rate(dsn, far_dsn, case, each) for each in (None, PARTITIONS)] for _ in range(rounds)]
+            ratios = [many / one for one, many in rates]
+            one, many = map(median, zip(*rates, strict=True))
+            ratio = f"{median(ratios):.1f} ({min(ratios):.1f} to {max(ratios):.1f})"
+            rows.append(f"| {case.title} | {one:,.0f} | {many:,.0f} | {ratio} |")
+    return rows
+
+
+async def _listen_while_stuck(dsn: str, port: int, events: int, note: Callable[[], object]) -> None:
+    async def handle(batch: list[Event], _: PostgresTransaction) -> None:
+        if batch[0].number == 0:
+            await trio.sleep_forever()
+
+    async with open_connection(settings(port)) as conn, trio.open_nursery() as nursery:
+        store = PostgresCheckpoints(dsn)
+        listener = Listener(conn, STORED_STREAM, handle, checkpoints=store, batch=500, partitions=PARTITIONS, key=_key)
+        await nursery.start(listener.run)
+        for tenth in range(1, 11):
+            # The stuck partition has less than a tenth of the events.
+            while listener.status.handled < events * 0.09 * tenth:  # noqa: ASYNC110 - a status has no event
+                await trio.sleep(0.02)
+            note()
+        assert listener.status.place is None
+        nursery.cancel_scope.cancel()
+
+
+def _resident_memory() -> float:
+    match = re.search(r"VmRSS:\s+(\d+) kB", Path("/proc/self/status").read_text())
+    assert match is not None
+    return round(int(match[1]) / 1024, 1)
+
+
+def measure_memory(dsn: str, events: int) -> list[float]:
+    """Return the memory of this process in MiB, ten times, while one partition is stuck and the others go on."""
+    sizes: list[float] = []
+    with running_peer(events, EVENT_SIZE, "--on-the-fly") as port:
+        trio.run(_listen_while_stuck, dsn, port, events, lambda: sizes.append(_resident_memory()))
+    with psycopg.connect(dsn) as connection:
+        connection.execute("TRUNCATE trio_extreme_checkpoints")
+    return sizes
+
+
+def report(dsn: str, rounds: int, events: int) -> None:
+    """Print the table, and the memory unless `events` is 0."""
+    print(
+        f"| work | no partitions, events/s | {PARTITIONS} partitions, events/s | ratio |", "|---|--:|--:|--:|", sep="\n"
+    )
+    print(*compare(dsn, CASES, rounds), sep="\n")
+    if events:
+        sizes = ", ".join(map(str, measure_memory(dsn, events)))
+        print(f"\nMemory in MiB while one partition is stuck and {events:,} events pass: {sizes}.")
+
+
+def _carry(source: socket.socket, target: socket.socket, delay: float) -> None:
+    with suppress(OSError):
+        while data := source.recv(1 << 16):
+            if delay:
+                time.sleep(delay)
+            target.sendall(data)
+    with suppress(OSError):
+        target.shutdown(socket.SHUT_RDWR)
+
+
+def _relay(listener: socket.socket, port: int) -> None:
+    # Threads, because Trio's timers are too coarse for a millisecond.
+    while True:
+        client, server = listener.accept()[0], socket.create_connection(("127.0.0.1", port))
+        for source, target, delay in ((client, server, _DELAY), (server, client, 0)):
+            source.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            threading.Thread(target=_carry, args=(source, target, delay), daemon=True).start()
+
+
+def _main() -> None:
+    listener = socket.create_server(("127.0.0.1", 0))
+    threading.Thread(target=_relay, args=(listener, int(sys.argv[1])), daemon=True).start()
+    print(listener.getsockname()[1], flush=True)
+    sys.stdin.buffer.read()
+
+
+if __name__ == "__main__":
+    _main()
