@@ -66,7 +66,7 @@ from trio_extreme.listeners.group import GroupListener
 from trio_extreme.listeners.handlers import STOP, Handler, Handlers
 from trio_extreme.listeners.listener import Listener
 from trio_extreme.listeners.on_error import OnError, Park, Retry, Skip, Stop
-from trio_extreme.listeners.status import ListenerState, ListenerStatus
+from trio_extreme.listeners.status import ListenerState, ListenerStatus, PartitionStatus
 from trio_extreme.listeners.typed import TypedEvent
 from trio_extreme.model.appends import NewAppend
 from trio_extreme.model.events import Event, Events, LogEvent, NewEvent, PersistentEvent, PushedEvent, RecordedEvent
@@ -225,6 +225,7 @@ __all__ = [
     "OperationTimedOut",
     "OutcomeUnknown",
     "Park",
+    "PartitionStatus",
     "PersistentEvent",
     "PersistentSettings",
     "PersistentSubscription",
