@@ -234,7 +234,9 @@ async def register(name: str, email: str, request: str) -> None:
         return [[registered], [registered], [KeyMade(key.decode())]]
 
     others = [(addresses, address_stream), (keys, f"key-{name}")]
-    await customers.decide_with(f"customer-{name}", others, claim, id=f"{name}/{request}")
+    result, *_ = await customers.decide_with(f"customer-{name}", others, claim, id=f"{name}/{request}")
+    if result.events[0].address_stream != address_stream:
+        raise Refused("the request's id was used for another address")
 
 
 async def email_of(name: str) -> str | None:

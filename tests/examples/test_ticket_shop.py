@@ -67,8 +67,9 @@ def test_a_late_payment_is_refunded_and_an_erased_address_is_unreadable_and_free
             await shop.seats.decide("seat-1", partial(shop.reserve, reserved))
             await shop.register("ana", "ana@example.org", "1")
             assert await shop.email_of("ana") == "ana@example.org"
-            with pytest.raises(shop.Refused):
-                await shop.register("eve", "ana@example.org", "1")
+            for name, email in ("eve", "ana@example.org"), ("ana", "other@example.org"):
+                with pytest.raises(shop.Refused):
+                    await shop.register(name, email, "1")
             running = tasks.create_task(shop.run())
             async with shop.conn.subscribe("seat-1", after=0) as events:
                 assert (await anext(events)).type == "Expired"
