@@ -22,6 +22,7 @@ from trio_extreme import (
     PostgresCheckpoints,
     SqliteCheckpoints,
 )
+from trio_extreme.listeners.partitions.changes import Levelling
 from trio_extreme.listeners.partitions.feeds import Feeds
 from trio_extreme.listeners.partitions.layouts import SINGLE, Layout, hash_of, level_rows, parse_rows, stream_of
 from trio_extreme.listeners.partitions.sharing import Census, Plan, plan
@@ -116,6 +117,13 @@ def test_different_keys_meet_in_a_single_partition():
 
 def test_nobody_has_a_share_during_a_halt():
     assert plans(FOUR, EIGHT, EIGHT, is_halted=True) == [Plan(0), Plan(0)]
+
+
+def test_levelling_waits_for_a_partition_that_moves_and_ever_longer_for_one_that_stands_still():
+    levelling = Levelling()
+    steps = [(5, 100), (5, 102), (6, 103), (6, 105), (6, 106), (6, 200), (7, 201), (7, 205), (7, 206)]
+    waits = [levelling.should_wait(slowest, now) for slowest, now in steps]
+    assert waits == [True, True, True, True, False, False, True, True, False]
 
 
 class Reading:

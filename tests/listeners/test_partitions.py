@@ -5,6 +5,8 @@ from contextlib import AsyncExitStack
 
 import pytest
 import trio
+from opentelemetry.sdk.metrics import MeterProvider
+from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 
 from tests.listeners.models import until
 from tests.listeners.partitioned import INSERT, SETUP, Shop, clear, handled, owned, record, rows, until_shared
@@ -26,6 +28,7 @@ from trio_extreme import (
 )
 from trio_extreme.embedded import open_node
 from trio_extreme.listeners.partitions.layouts import hash_of
+from trio_extreme.telemetry import observe
 
 pytestmark = pytest.mark.postgres
 long = pytest.mark.long
@@ -77,7 +80,7 @@ async def leave_uneven(shop, **options):
         await until_others_are_handled(shop)
 
 
-@pytest.mark.parametrize("version", [TCP, GRPC])
+@pytest.mark.parametrize("version", [TCP, pytest.param(GRPC, marks=long)])
 async def test_replicas_that_come_and_go_share_the_partitions(shop):
     first, second = shop.listener(partitions=5), shop.listener(partitions=5, batch=10)
     await shop.write()
@@ -167,6 +170,7 @@ async def test_reached_does_not_wait_for_idle_partitions(conn, dsn, monkeypatch)
         assert sum(text.endswith(": 1@people") for text in rows(dsn).values()) == 3
 
 
+@long
 async def test_it_continues_from_no_partitions_through_other_numbers_and_back(shop):
     await shop.write()
     async with running(plain := shop.listener(partitions=None)):
@@ -185,6 +189,37 @@ async def test_another_number_levels_partitions_that_are_at_different_places(sho
     async with running(listener := shop.listener(partitions=partitions)):
         await until(lambda: len(rows(shop.dsn)) == partitions)
         await shop.check(listener)
+
+
+@long
+async def test_a_stuck_event_delays_another_number_but_not_the_other_partitions(shop):
+    await leave_uneven(shop)
+    await shop.write()
+    stuck = Stuck()
+    async with running(listener := shop.listener(stuck, partitions=7)):
+        await until_others_are_handled(shop)
+        assert len(rows(shop.dsn)) == 4
+        stuck.released.set()
+        await until_shared([listener], 7)
+        await shop.check(listener)
+
+
+@long
+async def test_many_partitions_of_a_stream_of_links_take_turns_and_report_metrics(conn, dsn):
+    for order in range(40):
+        await conn.append(f"order-{order}", new_events(2))
+    await conn.append("links", [NewEvent("$>", f"{n}@order-{order}".encode()) for n in range(2) for order in range(40)])
+    listener = listen(conn, record, "links", checkpoints=PostgresCheckpoints(dsn, setup=SETUP), partitions=256)
+    reader = InMemoryMetricReader()
+    observe(listener, meter_provider=MeterProvider([reader], shutdown_on_exit=False))
+    async with running(listener):
+        await listener.reached(79)
+        await until(lambda: len(owned(listener)) == 256 and listener.status.lag_events == 0)
+        assert len(query(dsn, "SELECT DISTINCT pid FROM pg_locks WHERE locktype = 'advisory'")) <= 17
+        data = await trio.to_thread.run_sync(reader.get_metrics_data)
+    assert handled(dsn) == {f"order-{order}": [0, 1] for order in range(40)}
+    values = {each.name: each.data.data_points[0].value for each in data.resource_metrics[0].scope_metrics[0].metrics}
+    assert (values["trio_extreme.listener.handled"], values["trio_extreme.listener.lag_events"]) == (80, 0)
 
 
 async def test_in_a_rolling_deploy_the_former_number_stays_until_its_last_replica_ends(shop):
@@ -385,6 +420,7 @@ async def test_a_role_that_owns_nothing_and_has_few_connections_is_enough(shop, 
     assert "a further connection, and goes on with fewer" in caplog.text
 
 
+@long
 async def test_rows_that_go_back_as_in_a_failover_are_handled_again(shop):
     await shop.write()
     async with running(listener := shop.listener()):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
+from typing import Any
 
 from trio_extreme.checkpoints.base import CheckpointMoved
 from trio_extreme.errors import CheckpointError
@@ -15,6 +16,29 @@ from trio_extreme.listeners.partitions.rows import replace_rows
 from trio_extreme.model.values import END
 
 logger = logging.getLogger("trio_extreme.listeners")
+
+_PATIENCE = 2.0
+"""Seconds for which the other partitions wait, at first, for one that stands still."""
+
+
+class Levelling:
+    """Decides whether the partitions wait for the slowest one. They do while it moves, but not for a stuck event."""
+
+    def __init__(self) -> None:
+        self._slowest: Any = None
+        self._since = 0.0
+        self._patience = _PATIENCE
+        self._has_given_up = False
+
+    def should_wait(self, slowest: Any, now: float) -> bool:
+        """Return whether to wait for the partition that is at this checkpoint."""
+        if slowest != self._slowest:
+            if self._has_given_up:
+                # If every event takes this long, it would never catch up.
+                self._patience *= 2
+            self._slowest, self._since = slowest, now
+        self._has_given_up = now - self._since > self._patience
+        return not self._has_given_up
 
 
 async def store_start(options: Options, pool: Pool) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from functools import partial
+from typing import Any
 
 import trio
 
@@ -11,7 +12,7 @@ from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.postgres_session import PostgresSession
 from trio_extreme.listeners.control import Control
 from trio_extreme.listeners.failures import Outage
-from trio_extreme.listeners.partitions.changes import change_layout, other_key_error, store_start
+from trio_extreme.listeners.partitions.changes import Levelling, change_layout, other_key_error, store_start
 from trio_extreme.listeners.partitions.feeds import MAX_EVENTS, Feeds
 from trio_extreme.listeners.partitions.layouts import Layout, Stored
 from trio_extreme.listeners.partitions.locks import Locks
@@ -51,6 +52,7 @@ class Replica:
         self._nursery: trio.Nursery
         self._task_status: trio.TaskStatus[None] | None = None
         self._is_due = trio.Event()
+        self._levelling = Levelling()
         self._is_stopping = self._has_warned_of_deadlock = self._has_warned_of_key = False
         # What the last step was waiting for, if anything.
         self._obstacle: str | None = None
@@ -144,12 +146,11 @@ class Replica:
         todo = Plan(0) if self._is_stopping else plan(locks.replica, options.layout, stored.layout, census)
         numbers = set(range(stored.layout.partitions))
         if todo.change is not None and locks.owned >= numbers:
-            taken = [worker.taken for worker in view.workers.values() if worker.taken is not None]
-            feeds.limit = max([*stored.checkpoints, *taken])
+            feeds.limit = self._limit(stored)
             if await self._try_change(stored, todo.change):
                 return
         else:
-            feeds.limit = None
+            feeds.limit, self._levelling = None, Levelling()
         await self._keep(todo.share, stored.layout, feeds)
         for number in sorted(numbers - census.owned - locks.owned):
             if len(locks.owned) < todo.share and await locks.try_take(number):
@@ -204,6 +205,13 @@ class Replica:
         )
         view.feeds = layout, feeds
         return feeds
+
+    def _limit(self, stored: Stored) -> Any:
+        """Return the checkpoint at which the partitions are to meet, or None while one of them is stuck."""
+        if not self._levelling.should_wait(min(self.view.places(stored)), trio.current_time()):
+            return None
+        taken = [worker.taken for worker in self.view.workers.values() if worker.taken is not None]
+        return max([*stored.checkpoints, *taken])
 
     async def _try_change(self, stored: Stored, layout: Layout) -> bool:
         """Change the layout if the partitions are level. Return whether they were."""
