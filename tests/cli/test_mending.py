@@ -120,8 +120,9 @@ def test_another_configuration_of_a_standard_projection_is_a_difference(move):
 
 @pytest.mark.long
 def test_the_steps_go_on_after_a_projection_that_is_faulted_on_the_source(move):
-    use(move.old, lambda _, admin: admin.create_projection("p", query("throw 1"), watch=0))
-    steps = assert_mended(move, "$projections-p", "order-1")
+    use(move.old, lambda _, admin: admin.create_projection("p", query("throw 1", "fromStream('bad')"), watch=0))
+    move.old.append("bad", NewEvent.json("Placed", {"n": 1}))
+    steps = assert_mended(move, "$projections-p", "order-1", "bad")
     assert "# projection 'p' is faulted on the source, and may fail here too" in steps
 
 

@@ -173,7 +173,7 @@ def change_and_mend(shop, move):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("way", "seed", "rounds"), SHORT + LONG)
-def test_a_move_with_second_thoughts(way, seed, rounds, start_server, tmp_path, monkeypatch):
+def test_a_move_with_second_thoughts(*, way, seed, rounds, start_server, tmp_path, monkeypatch):
     for variable in ("PASSWORD", "TARGET_PASSWORD", "NEW_PASSWORD"):
         monkeypatch.setenv(f"TRIO_EXTREME_{variable}", "changeit")
     monkeypatch.setattr("trio_extreme.copying.projections._POLL", 0.01)

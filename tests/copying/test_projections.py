@@ -92,8 +92,10 @@ async def test_an_intact_move_has_no_difference_even_after_a_reset(servers):
     await reset(servers.old_node)
     await move(servers, text)
     assert not servers.said("projection 'p' reads")
-    assert await check(servers) == await check(servers, back=True) == {}
-    assert servers.notices == []
+    assert (await check(servers), servers.notices) == ({}, [])
+    assert await check(servers, back=True) == {}
+    # The old server has one standard projection less than 26.1.
+    assert set(servers.notices) <= {"projection '$by_correlation_id' is not compared: the target does not show it"}
 
 
 async def test_lost_input_is_a_difference(servers):

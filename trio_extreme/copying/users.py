@@ -45,11 +45,11 @@ async def compare_users(pair: Pair) -> list[Mismatch[UserDetails]]:
             if text := _describe_change(ours, theirs):
                 found.append(Mismatch(login, ours, theirs, f"{subject} {text}"))
             continue
-        lacking = pair.source if ours is None else pair.target
-        if login in STANDARD_USERS and not await _was_deleted(lacking, login):
+        was_deleted = await _was_deleted(pair.source if ours is None else pair.target, login)
+        if login in STANDARD_USERS and not was_deleted:
             # Not every server has both.
             continue
-        if not (originals and copies):
+        if not (was_deleted or (originals and copies)):
             reason = f"the {'target' if originals else 'source'} shows no users"
         elif ours is None and login == pair.target.login:
             reason = "the copy logs in to the target with it"
