@@ -13,6 +13,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from itertools import count
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
@@ -54,10 +55,10 @@ def _key(event: Event) -> int:
 
 
 async def _time(dsn: str, port: int, case: Case, events: int, partitions: int | None) -> float:
-    handlers, arrived, go = Handlers(), [], trio.Event()
+    handlers, arrived, go, calls, is_done = Handlers(), [], trio.Event(), count(1), trio.Event()
 
     @handlers.otherwise
-    async def count(event: Event, db: PostgresTransaction) -> None:
+    async def handle(event: Event, db: PostgresTransaction) -> None:
         if not go.is_set():
             arrived.append(time.perf_counter())
             if len(arrived) == (partitions or 1):
@@ -66,6 +67,8 @@ async def _time(dsn: str, port: int, case: Case, events: int, partitions: int | 
         if case.seconds:
             await trio.sleep(case.seconds)
         await db.execute(_COUNT, [event.json()["number"] % _KEYS])
+        if next(calls) == events:
+            is_done.set()
 
     store, key = PostgresCheckpoints(dsn, setup=_SETUP), _key if partitions else None
     async with open_connection(settings(port)) as conn, trio.open_nursery() as nursery:
@@ -73,8 +76,8 @@ async def _time(dsn: str, port: int, case: Case, events: int, partitions: int | 
             conn, STORED_STREAM, handlers, checkpoints=store, batch=case.batch, partitions=partitions, key=key
         )
         await nursery.start(listener.run)
-        while listener.status.handled < events:  # noqa: ASYNC110 - `reached` looks less often in a long wait
-            await trio.sleep(0.02)
+        await is_done.wait()
+        await listener.reached(events - 1)
         seconds = time.perf_counter() - arrived[-1]
         nursery.cancel_scope.cancel()
     return seconds

@@ -140,18 +140,20 @@ async def test_a_retried_event_holds_neither_a_connection_nor_another_partition(
 async def test_a_replica_receives_each_event_once_and_idle_partitions_keep_up_with_few_transactions(shop):
     keys = []
     listener = shop.listener(key=lambda event: keys.append(event.number) or event.stream)
+    await shop.write([0], 5)
     async with running(listener):
+        await shop.check(listener)
         query(shop.dsn, "CREATE TABLE moves (name TEXT)")
         note = "BEGIN INSERT INTO moves VALUES (NEW.name); RETURN NEW; END"
         query(shop.dsn, f"CREATE FUNCTION note() RETURNS trigger AS '{note}' LANGUAGE plpgsql")
         query(shop.dsn, "CREATE TRIGGER note AFTER UPDATE ON trio_extreme_checkpoints FOR ROW EXECUTE FUNCTION note()")
         began = trio.current_time()
-        for _ in range(30):
+        for _ in range(25):
             await shop.write([0], 1)
             await trio.sleep(0.01)
         await until(lambda: len(handled(shop.dsn).get("order-0", [])) == 30 and len(set(rows(shop.dsn).values())) == 1)
         assert keys == list(range(30))
-        assert len(query(shop.dsn, "SELECT FROM moves")) <= 30 + 4 * (trio.current_time() - began + 1)
+        assert len(query(shop.dsn, "SELECT FROM moves")) <= 25 + 4 * (trio.current_time() - began + 1)
 
 
 @pytest.mark.parametrize("version", [TCP, GRPC])
@@ -411,9 +413,9 @@ async def test_a_role_that_owns_nothing_and_has_few_connections_is_enough(shop, 
         await db.execute(INSERT, [event.stream, event.number, 0])
 
     await PostgresCheckpoints(shop.dsn, setup=SETUP).load("sales")
-    query(shop.dsn, "CREATE USER clerk PASSWORD 'x' CONNECTION LIMIT 3")
-    query(shop.dsn, "GRANT SELECT, INSERT, UPDATE ON trio_extreme_checkpoints, handled, handled_turn_seq TO clerk")
-    store = PostgresCheckpoints(shop.dsn.replace(f"tester:{PASSWORD}", "clerk:x"))
+    query(shop.dsn, "CREATE USER sharer PASSWORD 'x' CONNECTION LIMIT 3")
+    query(shop.dsn, "GRANT SELECT, INSERT, UPDATE ON trio_extreme_checkpoints, handled, handled_turn_seq TO sharer")
+    store = PostgresCheckpoints(shop.dsn.replace(f"tester:{PASSWORD}", "sharer:x"))
     await shop.write()
     async with running(listener := shop.listener(handle, checkpoints=store, partitions=8)):
         await shop.check(listener)

@@ -1,4 +1,4 @@
-"""What a listener with partitions stores, and which partition an event belongs to. Both are format 3.
+"""The rows of a listener with partitions, and the partition of an event. Both are stored data: format 3.
 
 Each partition has a row in the table of checkpoints: partition 0 under the listener's name, the others under
 `NAME:partition:1` and so on. A row means: all events of this partition up to this checkpoint are handled.
@@ -87,7 +87,7 @@ def refuse_partitions(text: str, where: str) -> None:
 
 
 def parse_rows(rows: Mapping[int, str], stream: str, where: str) -> Stored | None:
-    """Return what the rows that are not empty say, or None if there are none. `where` names the checkpoint in errors.
+    """Return the checkpoints in a listener's rows, or None if it has none. `where` names the checkpoint in errors.
 
     Raises `CheckpointError` unless they are exactly the rows of one layout.
     """

@@ -26,7 +26,7 @@ CONNECTIONS = 16
 
 @dataclass(frozen=True, kw_only=True)
 class Options:
-    """What all parts of a listener with partitions need to know."""
+    """The arguments that all parts of a listener with partitions share."""
 
     name: str
     source: Source

@@ -54,7 +54,7 @@ class Replica:
         self._is_due = trio.Event()
         self._levelling = Levelling()
         self._is_stopping = self._has_warned_of_deadlock = self._has_warned_of_key = False
-        # What the last step was waiting for, if anything.
+        # The wait that the last step found, for the log.
         self._obstacle: str | None = None
 
     def wake(self) -> None:
@@ -151,10 +151,11 @@ class Replica:
                 return
         else:
             feeds.limit, self._levelling = None, Levelling()
-        await self._keep(todo.share, stored.layout, feeds)
-        for number in sorted(numbers - census.owned - locks.owned):
-            if len(locks.owned) < todo.share and await locks.try_take(number):
-                self.wake()
+        if await self._take(todo.share, numbers - census.owned):
+            # They start after the next look, together with any that wait already, and so share a feed.
+            self.wake()
+        else:
+            await self._keep(todo.share, stored.layout, feeds)
         self.pool.shrink(len(locks.owned) + is_halting)
         self._report(stored.layout, census)
 
@@ -230,6 +231,14 @@ class Replica:
         return False
 
     # --- the partitions
+
+    async def _take(self, share: int, free: set[int]) -> bool:
+        """Take free partitions up to the share. Return whether it got any."""
+        locks, before = self._locks, len(self._locks.owned)
+        for number in sorted(free - locks.owned):
+            if len(locks.owned) < share:
+                await locks.try_take(number)
+        return len(locks.owned) > before
 
     async def _keep(self, share: int, layout: Layout, feeds: Feeds) -> None:
         """Run as many of the owned partitions as the share allows, and release the others."""

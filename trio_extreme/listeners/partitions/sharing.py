@@ -36,7 +36,7 @@ class Census(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """What one replica has to do."""
+    """The aim of one replica."""
 
     #: The number of partitions that it should own.
     share: int

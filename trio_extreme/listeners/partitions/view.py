@@ -1,4 +1,4 @@
-"""What one replica knows of all partitions: how far they have come, and how much is left.
+"""One replica's view of all partitions: their checkpoints and their lag.
 
 The row of a partition without events trails by up to a second. The feeds know better, because they see the events of
 all partitions. The server is asked only where that is not enough.
@@ -105,7 +105,7 @@ class View:
         self._sampled = {worker: worker.runner.last_error for worker in self.workers.values()}
 
     def retire(self, worker: Worker) -> None:
-        """Keep what is still needed of a worker that has ended."""
+        """Keep the counts and the checkpoint of a worker that has ended."""
         self.sample()
         if (stored := self.last_known) is not None:
             self._amended = self.watch.latest, _with_checkpoint_of(worker, stored)
