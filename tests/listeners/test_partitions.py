@@ -2,6 +2,7 @@
 
 import json
 from contextlib import AsyncExitStack
+from random import Random
 
 import pytest
 import trio
@@ -435,6 +436,64 @@ async def test_rows_that_go_back_as_in_a_failover_are_handled_again(shop):
         back = "UPDATE trio_extreme_checkpoints c SET checkpoint = s.checkpoint FROM standby s WHERE c.name = s.name"
         query(shop.dsn, f"{back}; DELETE FROM handled WHERE number > 1")  # noqa: S608 - no input
         await shop.check(listener)
+
+
+@long
+async def test_cancelling_at_any_moment_leaves_no_connection_and_loses_nothing(shop):
+    random = Random(1)
+    listeners = [shop.listener(partitions=each, batch=3) for each in (3, 5)]
+    for _ in range(40):
+        await shop.write(events=1)
+        with trio.move_on_after(random.uniform(0, 0.4)):
+            await random.choice(listeners).run()
+        await until(lambda: not query(shop.dsn, CONNECTIONS))
+    async with running(listener := shop.listener()):
+        await shop.check(listener)
+
+
+@long
+async def test_a_replaced_table_is_no_reason_to_start_again(shop):
+    await shop.write()
+    async with running(listener := shop.listener()):
+        await shop.check(listener)
+        query(shop.dsn, "ALTER TABLE trio_extreme_checkpoints RENAME TO dump")
+        await until(lambda: listener.status.state is ListenerState.OFFLINE)
+        query(shop.dsn, "CREATE TABLE trio_extreme_checkpoints (name TEXT NOT NULL, checkpoint TEXT NOT NULL)")
+        await trio.sleep(1.5)
+        query(shop.dsn, "INSERT INTO trio_extreme_checkpoints TABLE dump; DROP TABLE dump")
+        query(shop.dsn, "ALTER TABLE trio_extreme_checkpoints ADD PRIMARY KEY (name)")
+        await shop.write()
+        await shop.check(listener)
+
+
+@long
+async def test_a_further_connection_does_not_create_a_table_that_a_restore_has_dropped(shop, monkeypatch):
+    async def handle(event, db):
+        has_begun.set()
+        await trio.sleep_forever()
+
+    has_begun, listener = trio.Event(), shop.listener(handle)
+    monkeypatch.setattr("trio_extreme.listeners.transactions._WATCH_INTERVAL", 1000)
+    monkeypatch.setattr("trio_extreme.listeners.partitions.worker._IDLE_TIME", 1000)
+    await shop.write([0])
+    async with running(listener):
+        await has_begun.wait()
+        monkeypatch.setattr("trio_extreme.listeners.partitions.replica._INTERVAL", 1000)
+        await trio.sleep(0.5)
+        query(shop.dsn, "DROP TABLE trio_extreme_checkpoints")
+        await shop.write(OTHERS[:1])
+        await trio.sleep(1)
+        assert query(shop.dsn, "SELECT to_regclass('trio_extreme_checkpoints')") == [(None,)]
+
+
+@long
+async def test_it_starts_again_with_a_warning_if_all_rows_are_deleted(shop, caplog):
+    await shop.write()
+    async with running(listener := shop.listener()):
+        await shop.check(listener)
+        query(shop.dsn, "DELETE FROM trio_extreme_checkpoints; DELETE FROM handled")
+        await shop.check(listener)
+    assert "was deleted, so its listener starts again" in caplog.text
 
 
 @long

@@ -12,7 +12,7 @@ from trio_extreme.listeners.failures import Outage
 from trio_extreme.listeners.partitions.layouts import Layout, Stored, level_rows
 from trio_extreme.listeners.partitions.options import Options
 from trio_extreme.listeners.partitions.pool import Pool
-from trio_extreme.listeners.partitions.rows import replace_rows
+from trio_extreme.listeners.partitions.rows import needing_table, replace_rows
 from trio_extreme.model.values import END
 
 logger = logging.getLogger("trio_extreme.listeners")
@@ -68,7 +68,7 @@ def other_key_error(options: Options, layout: Layout) -> CheckpointError:
 async def _replace(options: Options, pool: Pool, former: dict[int, str], rows: dict[int, str]) -> bool:
     """Replace all rows if they are still the former ones. Return whether they were."""
     with suppress(CheckpointMoved):
-        async with pool.borrow() as session, session.open_transaction(None):
+        async with pool.borrow() as session, needing_table(session), session.open_transaction(None):
             if await replace_rows(session, rows) != former:
                 raise CheckpointMoved.of(options.name, options.store)
         return True

@@ -69,7 +69,11 @@ class Pool:
 
     async def _take(self) -> PostgresSession:
         while True:
-            await self._turns.acquire()
+            # `acquire` always lets other tasks run first, which waiting for the database does anyway.
+            try:
+                self._turns.acquire_nowait()
+            except trio.WouldBlock:
+                await self._turns.acquire()
             try:
                 return self._take_idle() or await self._nursery.start(self._keep_open)
             except BaseException as error:

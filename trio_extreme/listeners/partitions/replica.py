@@ -136,8 +136,6 @@ class Replica:
         await locks.set_halting(is_halting=is_halting)
         stored = await view.watch.look()
         if stored is None:
-            if view.feeds is not None:
-                logger.warning("%s starts again from the beginning: all its checkpoints were deleted", self.waits.who)
             await store_start(options, self.pool)
             self.wake()
             return

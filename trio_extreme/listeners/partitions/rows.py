@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
 from typing import NoReturn
 
 import trio
 
+from trio_extreme.checkpoints.base import CheckpointMoved, DatabaseUnavailable
 from trio_extreme.checkpoints.postgres_session import PostgresSession
+from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.partitions.layouts import Stored, parse_rows, row_name, row_prefix
 
 _SELECT = """
@@ -28,9 +31,22 @@ _LOAD_DELAY = 0.01
 """Seconds between two loads at least."""
 
 
+@asynccontextmanager
+async def needing_table(session: PostgresSession) -> AsyncIterator[None]:
+    """Raise `DatabaseUnavailable` instead, if the block fails while a restore replaces the table."""
+    try:
+        yield
+    except (CheckpointMoved, DatabaseUnavailable):
+        raise
+    except CheckpointError:
+        await session.load()  # noqa: ASYNC120 - the next run meets the same error
+        raise
+
+
 async def load_rows(session: PostgresSession, stream: str, where: str) -> Stored | None:
     """Return the checkpoints of all partitions, or None if the listener has stored none."""
-    rows = await _select(session)
+    async with needing_table(session):
+        rows = await _select(session)
     if not rows:
         # It raises if the table was dropped or replaced.
         await session.load()
@@ -78,12 +94,16 @@ class RowWatch:
         return self.latest
 
     async def run(self, session: PostgresSession) -> NoReturn:
+        has_rows = False
         while True:
             while self._done >= self._wanted:
                 await self._asked.park()
             self._begun += 1
             self.latest = await load_rows(session, self._stream, self._where)
-            self._done = self._begun
+            if self.latest is not None and not has_rows:
+                # The store has to see the row itself, to miss it after a restore or a deletion.
+                await session.load()
+            has_rows, self._done = self.latest is not None, self._begun
             self._answered.unpark_all()
             await trio.sleep(_LOAD_DELAY)
 
