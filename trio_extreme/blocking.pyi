@@ -914,16 +914,22 @@ class Listener:
     - `concurrency`, `key`: handle this many events at a time. Events with the same key stay in order; without `key`
       there is no order. Other keys go on past a slow event, for up to 10,000 events or 32 MiB, and that many can come
       again after a crash
+    - `partitions`: divide the events into this many partitions, up to 256, which run side by side and which all
+      replicas share, with or without `standby`. It needs a store in PostgreSQL. `key` returns a string, bytes, an
+      integer or a UUID, by default the event's stream. `concurrency` limits the transactions that a replica runs at a
+      time, each on a connection of its own; the default is 16
+    - `key_version`: with `partitions`, a number or a name for `key`, by default 1. Change it whenever `key` would
+      return something else for an event, or events are skipped or repeated
     - `checkpoint_events`, `checkpoint_seconds`: store the checkpoint after this many events, or this many seconds after
       the first event that is not stored. With neither, it is stored after each event. A transactional store refuses
-      both, and `concurrency`
+      both, and `concurrency` without `partitions`
     - `caught_up`: a function that is called whenever all stored events have been handled
     - `paused`: start paused
 
     The other arguments are those of `Connection.subscribe`.
     """
 
-    def __init__(self, conn: Connection, stream: str, handle: _Handler, *, checkpoints: Checkpoints | _OnTrio, name: str | None=None, standby: bool=False, filter: Filter | None=None, start: StreamPlace | LogPlace=START, paused: bool=False, on_error: OnError=None, batch: int | None=None, concurrency: int=1, key: Callable[[Any], Hashable] | None=None, checkpoint_events: int=..., checkpoint_seconds: float=..., caught_up: Callable[[], object] | None=None, on_ahead: Literal['wait', 'raise']='wait', resolve_links: bool | None=None, require_master: bool=False, page_size: int | None=None, credentials: Credentials | None=None) -> None:
+    def __init__(self, conn: Connection, stream: str, handle: _Handler, *, checkpoints: Checkpoints | _OnTrio, name: str | None=None, standby: bool=False, filter: Filter | None=None, start: StreamPlace | LogPlace=START, paused: bool=False, on_error: OnError=None, batch: int | None=None, concurrency: int=..., key: Callable[[Any], Hashable] | None=None, partitions: int | None=None, key_version: int | str | None=None, checkpoint_events: int=..., checkpoint_seconds: float=..., caught_up: Callable[[], object] | None=None, on_ahead: Literal['wait', 'raise']='wait', resolve_links: bool | None=None, require_master: bool=False, page_size: int | None=None, credentials: Credentials | None=None) -> None:
         ...
 
     @property
@@ -953,6 +959,9 @@ class Listener:
         It waits until the current handler has returned and its checkpoint is stored. So a handler cannot call it. If
         this call is cancelled, the listener pauses all the same. A paused listener keeps its name, so no other replica
         takes over.
+
+        With `partitions`, all replicas pause for as long as this one runs and has its database, and the result is the
+        checkpoint of the slowest partition.
         """
 
     def resume(self) -> None:
@@ -964,7 +973,7 @@ class Listener:
         The listener waits meanwhile and then continues as before, whatever happens to the patch: its checkpoint stays
         the same. Returns the checkpoint up to which the events were handled again. What `handle` raises is raised here,
         and returning STOP ends the patch. With a transactional store it also gets a `db`, and each event is one
-        transaction.
+        transaction. With `partitions`, all replicas wait, and each partition's events come up to its own checkpoint.
 
         The listener must be running and not waiting, and only one patch can run at a time. Raises `SubscriptionDropped`
         if the listener ends, or loses its database, before the patch is done.
