@@ -4,7 +4,7 @@ Both send the same statements to a PostgreSQL that is started here: for each tra
 and for each event one that counts it. The plain loop has its numbers in memory; the listener gets events from a canned
 peer in another process, and parses them into a dataclass. In each round all ways take turns, and a figure is the median
 of the ratios within the rounds. Then typed `Handlers` handle a million events in batches, and the memory is noted
-after each tenth.
+after each tenth. The stores for SQLAlchemy and Django have a table of their own: see `benchmarks/frameworks.py`.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from typing import NamedTuple
 import psycopg
 import trio
 
+from benchmarks import frameworks
 from benchmarks.library import settings
 from benchmarks.memory import peak_memory
 from benchmarks.peer import EVENT_SIZE, STORED_STREAM, running_peer
@@ -153,6 +154,27 @@ def compare(dsn: str, ways: Sequence[Way], rounds: int) -> list[str]:
     return rows
 
 
+def compare_frameworks(dsn: str, events: int, rounds: int) -> list[str]:
+    """Return a row for each store and driver: the median rates, and the listener's ratio to the plain loop."""
+    rates: dict[str, list[tuple[float, float]]] = {}
+    with psycopg.connect(dsn) as connection:
+        connection.execute(_SETUP)
+    with running_peer(events, EVENT_SIZE) as port:
+        for _ in range(rounds):
+            for title, make in frameworks.ALL.items():
+                framework = make(dsn, BATCH, _KEYS)
+                ours = events / framework.time_listener(settings(port), PersonCreated, events)
+                _check_and_clear(dsn, events)
+                plain = events / framework.time_plain_loop(events)
+                _check_and_clear(dsn, events)
+                rates.setdefault(title, []).append((ours, plain))
+    columns = {title: list(zip(*pairs, strict=True)) for title, pairs in rates.items()}
+    return [
+        f"| {title} | {median(ours):,.0f} | {median(plain):,.0f} | {_ratio(ours, plain)} |"
+        for title, (ours, plain) in columns.items()
+    ]
+
+
 def measure_memory(dsn: str, events: int) -> list[float]:
     """Return the peak memory of this process in MiB, after each tenth of the events."""
     peaks: list[float] = []
@@ -173,6 +195,9 @@ def _main() -> None:
         print("| handler | listener, events/s | plain loop, events/s | ratio to the plain loop | to the first row |")
         print("|---|--:|--:|--:|--:|")
         print(*compare(server.dsn, [ALONE, SHARED, MANY], arguments.rounds), sep="\n")
+        print(f"\n| `Handlers`, `batch={BATCH}`, through | listener, events/s | plain loop, events/s | ratio |")
+        print("|---|--:|--:|--:|")
+        print(*compare_frameworks(server.dsn, SHARED.events, arguments.rounds), sep="\n")
         if arguments.events:
             peaks = ", ".join(map(str, measure_memory(server.dsn, arguments.events)))
             print(f"\nPeak memory in MiB after each tenth of {arguments.events:,} events: {peaks}.")

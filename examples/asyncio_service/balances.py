@@ -7,8 +7,7 @@ from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession
 
 from examples.service.accounts import PREFIX, TYPES, evolve
 from trio_extreme import ALL, Event, Filter, aio
-
-from .checkpoints import AlchemyCheckpoints, reporting_outages
+from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints
 
 ADD = text(
     "INSERT INTO account_balances AS old VALUES (:account, :change) "
@@ -24,7 +23,7 @@ def make_listener(conn: aio.Connection, engine: AsyncEngine) -> aio.Listener:
         ALL,
         add,
         filter=Filter.by_stream(PREFIX),
-        checkpoints=AlchemyCheckpoints(engine),
+        checkpoints=SqlAlchemyCheckpoints(engine),
         name="balances",
         standby=True,
         batch=500,
@@ -43,8 +42,7 @@ async def add(events: list[Event], db: AsyncSession) -> None:
 
 
 async def balance_of(engine: AsyncEngine, account: str) -> Decimal | None:
-    """Return the balance of an account, or None if it has no events. Raises `DatabaseUnavailable`."""
-    with reporting_outages():
-        async with engine.connect() as db:
-            balance: Decimal | None = await db.scalar(SELECT, {"account": account})
+    """Return the balance of an account, or None if it has no events."""
+    async with engine.connect() as db:
+        balance: Decimal | None = await db.scalar(SELECT, {"account": account})
     return balance

@@ -10,13 +10,12 @@ from decimal import Decimal
 from uuid import UUID
 
 from fastapi import FastAPI, HTTPException
-from sqlalchemy import make_url
+from sqlalchemy import exc, make_url
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from examples.service.accounts import PREFIX, TYPES, Deposited, Overdrawn, Withdrawn, book, evolve
 from examples.service.web import COMMAND_TIME, READ_MODEL_TIME, TEMPORARY, Account, Payment, try_again
 from trio_extreme import SubscriptionDropped, aio
-from trio_extreme.checkpoints import DatabaseUnavailable
 
 from .balances import balance_of, make_listener
 
@@ -51,7 +50,7 @@ async def lifespan(_app: FastAPI) -> AsyncIterator[None]:
 
 
 app = FastAPI(lifespan=lifespan)
-for temporary in (*TEMPORARY, TimeoutError, DatabaseUnavailable):
+for temporary in (*TEMPORARY, TimeoutError, exc.OperationalError, exc.TimeoutError):
     app.add_exception_handler(temporary, try_again)
 
 

@@ -1,4 +1,4 @@
-"""The read model, and the checkpoints of its listeners."""
+"""The read model."""
 
 from django.db import models
 
@@ -11,13 +11,3 @@ class Sales(models.Model):
 
     def __str__(self) -> str:
         return f"{self.many} × {self.item}"
-
-
-class Checkpoint(models.Model):
-    """The checkpoint of one listener."""
-
-    name = models.CharField(max_length=200, primary_key=True)
-    text = models.TextField()
-
-    def __str__(self) -> str:
-        return f"{self.name} at {self.text}"

@@ -7,11 +7,4 @@ EVENT_STORE_URL = os.environ["TRIO_EXTREME_URL"]
 ALLOWED_HOSTS = ["localhost", "127.0.0.1"]
 INSTALLED_APPS = ["examples.django_shop"]
 ROOT_URLCONF = "examples.django_shop.views"
-DATABASES = {
-    "default": {
-        "ENGINE": "django.db.backends.sqlite3",
-        "NAME": "shop.db",
-        # SQLite has no SELECT FOR UPDATE. This locks the file at the start of a transaction instead.
-        "OPTIONS": {"transaction_mode": "IMMEDIATE"},
-    }
-}
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.db"}}

@@ -16,6 +16,7 @@ import httpx
 import pytest
 
 from tests.examples.processes import ROOT, TIMEOUT, serving, url_of
+from tests.faces.using import wait_until
 from tests.support.postgres import dsn, postgres, query
 from trio_extreme import NewEvent, blocking
 
@@ -32,7 +33,8 @@ CREATE OR REPLACE FUNCTION dawdle() RETURNS trigger LANGUAGE plpgsql
 """
 TRIGGERS = """
 CREATE TRIGGER in_handler AFTER INSERT ON account_balances EXECUTE FUNCTION dawdle();
-CREATE CONSTRAINT TRIGGER in_commit AFTER UPDATE ON checkpoints INITIALLY DEFERRED
+CREATE TABLE trio_extreme_checkpoints (name TEXT PRIMARY KEY, checkpoint TEXT NOT NULL);
+CREATE CONSTRAINT TRIGGER in_commit AFTER UPDATE ON trio_extreme_checkpoints INITIALLY DEFERRED
     FOR EACH ROW EXECUTE FUNCTION dawdle();
 """
 HOLDERS = "FROM pg_stat_activity JOIN pg_locks USING (pid) WHERE locktype = 'advisory' AND granted"
@@ -178,7 +180,8 @@ def test_a_query_shows_a_command_and_sigterm_ends_both_workers_cleanly(service):
         assert request.result() == 200
     assert service.server.log.count("Application shutdown complete") == 2
     assert not re.search("Traceback|ERROR|Warning", service.server.log), service.server.log
-    assert service.query(f"SELECT pid {HOLDERS}") == []
+    # The server notices within half a second that the client of a running statement is gone.
+    wait_until(lambda: service.query(f"SELECT pid {HOLDERS}") == [])
     assert service.balances() == {"ana": 0}
 
 

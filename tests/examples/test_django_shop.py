@@ -19,7 +19,7 @@ __all__ = ["dsn", "postgres"]
 pytestmark = pytest.mark.slow
 
 SALES = "SELECT item, many FROM django_shop_sales"
-CHECKPOINTS = "SELECT text FROM django_shop_checkpoint"
+CHECKPOINTS = "SELECT checkpoint FROM trio_extreme_checkpoints"
 
 GUNICORN_HOOKS = """
 import os
@@ -129,6 +129,7 @@ def test_two_commands_count_each_order_once_through_lost_connections_and_a_kill(
     others = "FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
     with django("count_sales") as first, django("count_sales") as second:
         first.until(lambda: len(query(dsn, f"SELECT pid {others}")) == 2)
+        first.until(lambda: query(dsn, "SELECT to_regclass('trio_extreme_checkpoints')") != [(None,)])
         order_and_wait()
         query(dsn, f"SELECT pg_terminate_backend(pid, 10000) {others}")
         order_and_wait()

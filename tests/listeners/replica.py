@@ -4,6 +4,7 @@ import argparse
 import os
 import signal
 import time
+from pathlib import Path
 
 import trio
 
@@ -81,7 +82,9 @@ async def main(arguments):
         if halts:
             await db.run(halts.pop())
 
-    if "://" in arguments.database:
+    if arguments.database.endswith("address"):
+        store = PostgresCheckpoints(Path(arguments.database).read_text, setup=SETUP, timeout=arguments.timeout)
+    elif "://" in arguments.database:
         store = PostgresCheckpoints(arguments.database, setup=SETUP, timeout=arguments.timeout)
     elif arguments.database.endswith(".json"):
         store = FileCheckpoints(arguments.database)
@@ -101,7 +104,7 @@ async def main(arguments):
 if __name__ == "__main__":
     parser = argparse.ArgumentParser()
     parser.add_argument("url")
-    parser.add_argument("database", help="a DSN, an SQLite file or a JSON file")
+    parser.add_argument("database", help="a DSN, a file `address` with one, an SQLite file or a JSON file")
     parser.add_argument("--timeout", type=float, default=2)
     parser.add_argument("--halt", choices=HALTS, help="where the first transaction stands still")
     parser.add_argument("--park", action="store_true", help="use Handlers, and park the events of type Bad")

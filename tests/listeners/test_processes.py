@@ -1,12 +1,13 @@
 """Replicas in processes of their own, which are killed and frozen, like their database and their server."""
 
 import json
+import os
 import signal
 import socket
 import subprocess
 import sys
 from collections import Counter
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -15,7 +16,10 @@ import psycopg
 import pytest
 import trio
 
+from tests.listeners.drivers import DRIVERS
+from tests.listeners.hosted import Hosted
 from tests.listeners.models import TIMEOUT, PostgresModel, SqliteModel, until
+from tests.listeners.replica import SETUP
 from tests.sessions.steps import GRPC, TCP
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
@@ -41,12 +45,13 @@ in_thread = trio.to_thread.run_sync
 class Program:
     """A module of Python in a process, with the methods of `Postgres`."""
 
-    def __init__(self, *arguments):
+    def __init__(self, *arguments, log=None):
+        self._log = log
         self._command = [sys.executable, "-m", *map(str, arguments)]
         self.start()
 
     def start(self):
-        self.process = subprocess.Popen(self._command, cwd=ROOT, stdout=subprocess.PIPE)
+        self.process = subprocess.Popen(self._command, cwd=ROOT, stdout=subprocess.PIPE, stderr=self._log)
 
     async def started(self):
         """Return its first line."""
@@ -81,8 +86,8 @@ def start():
     """A function that starts a program, which is killed after the test."""
     with ExitStack() as stack:
 
-        def start_program(*arguments):
-            program = Program(*arguments)
+        def start_program(*arguments, **options):
+            program = Program(*arguments, **options)
             stack.callback(program.kill)
             return program
 
@@ -186,12 +191,13 @@ class Writer:
 
 
 def choose_faults(random, count):
-    """Return targets and faults. Each round has every pair once, and begins with every target and every fault."""
+    """Return targets and faults. Each round has every pair once, and begins with the quick ones."""
     faults = []
     while len(faults) < count:
         first = [("replica", "kill"), ("replica", "freeze"), ("database", "kill"), ("database", "stop")]
         first += [("server", "kill"), ("table", "lock"), ("table", "add_column"), ("table", "rebuild")]
         later = [("replica", "stop"), ("database", "freeze"), ("server", "freeze"), ("server", "stop")]
+        later += [("host", each) for each in ("fail_over", "become_read_only", "rotate_password", "restore")]
         faults += random.sample(first, len(first)) + random.sample(later, len(later))
     return faults[:count]
 
@@ -218,7 +224,7 @@ class Table:
 
 
 async def suffer(victim, fault, random):
-    if isinstance(victim, Table):
+    if isinstance(victim, Table | Hosted):
         await getattr(victim, fault)()
         return
     await in_thread(getattr(victim, fault))
@@ -227,30 +233,59 @@ async def suffer(victim, fault, random):
     await in_thread(victim.thaw if fault == "freeze" else victim.start)
 
 
+@contextmanager
+def logging_faults(folder, seed):
+    """Yield a file for the faults and the replicas' logs. A failure names it, and the seed."""
+    with (folder / "faults.log").open("a", buffering=1) as log:
+        print(f"FAULTS_SEED={seed!r}", file=log)
+        try:
+            yield log
+        except BaseException as error:
+            error.add_note(f"FAULTS_SEED={seed!r} repeats these faults; the log is in {log.name}")
+            raise
+
+
 @pytest.mark.postgres
 @pytest.mark.parametrize(
-    ("version", "count"), [(GRPC, 8), *(pytest.param(each, 100, marks=pytest.mark.long) for each in (TCP, GRPC))]
+    ("version", "count", "driver"),
+    [
+        (GRPC, 8, "trio"),
+        *(pytest.param(each, 48, "trio", marks=pytest.mark.long) for each in (TCP, GRPC)),
+        *(pytest.param(GRPC, 16, each, marks=pytest.mark.long) for each in DRIVERS),
+    ],
 )
 async def test_every_event_counts_once_through_kills_freezes_restarts_and_migrations(
-    start, postgres, dsn, tmp_path, *, version, count
+    start, postgres, dsn, tmp_path, *, version, count, driver
 ):
-    random, model, writer = Random(f"{version} {count}"), PostgresModel(dsn), Writer()
+    # The short run is the same each time.
+    seed = os.environ.get("FAULTS_SEED") or (f"{version} {count}" if count == 8 else os.urandom(4).hex())
+    random = Random(seed)
+    PostgresModel(dsn).query(SETUP)
+    with logging_faults(tmp_path, seed) as log, Hosted(postgres, tmp_path, random) as host:
+        faults = choose_faults(random, count)
+        setting = {"version": version, "driver": driver, "random": random, "host": host, "log": log}
+        await run_with_faults(partial(start, log=log), postgres, tmp_path, faults, **setting)
+
+
+async def run_with_faults(start, postgres, tmp_path, faults, *, version, driver, random, host, log):
+    model, writer = PostgresModel(postgres.dsn), Writer()
     with socket.create_server(("127.0.0.1", 0)) as free, socket.create_server(("127.0.0.1", 0)) as free_too:
         port, http_port = free.getsockname()[1], free_too.getsockname()[1]
     options = ["--as", version, "--port", port, "--http-port", http_port, "--persist", tmp_path / "events.db", "--json"]
     server = start("trio_extreme", "serve", *options)
     assert json.loads(await server.started())["http_port"] == http_port
     url = url_of(port if version == TCP else http_port, version)
-    replicas = [
-        start("tests.listeners.replica", url, f"{dsn}?options=-clock_timeout%3D200", "--park") for _ in range(2)
-    ]
+    module, option = ("replica", "--park") if driver == "trio" else ("face_replica", driver)
+    replicas = [start(f"tests.listeners.{module}", url, host.address_file, option) for _ in range(2)]
     for replica in replicas:
         await replica.started()
 
+    await until(lambda: model.query("SELECT to_regclass('trio_extreme_checkpoints')") != [(None,)])
     pids = set()
 
     def has_moved(checkpoint):
         assert server.process.poll() is None, "the server has ended; another program may have taken its port"
+        assert [replica.process.poll() for replica in replicas] == [None, None]
         return model.query(CHECKPOINT) != checkpoint
 
     async def working_replica():
@@ -266,8 +301,9 @@ async def test_every_event_counts_once_through_kills_freezes_restarts_and_migrat
     async with open_connection(settings) as conn, trio.open_nursery() as nursery:
         nursery.start_soon(writer.run, conn)
         working = await working_replica()
-        victims = {"database": postgres, "server": server, "table": Table(conn, model, random)}
-        for target, fault in choose_faults(random, count):
+        victims = {"database": postgres, "server": server, "table": Table(conn, model, random), "host": host}
+        for target, fault in faults:
+            print(f"--- after {writer.written} events: {target} {fault}", file=log)
             await suffer(working if target == "replica" else victims[target], fault, random)
             # Otherwise the next fault hits them while they recover.
             if random.random() < 0.7:

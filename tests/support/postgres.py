@@ -96,6 +96,21 @@ class Postgres:
         self._signal_all(signal.SIGKILL)
         self._process.wait(TIMEOUT)
 
+    def copy_to_replica(self):
+        """Make a replica that gets no later commit."""
+        command = [self._programs / "pg_basebackup", "-d", self.dsn, "-D", "replica", "--no-sync", "--checkpoint=fast"]
+        subprocess.run(command, cwd=self._folder, check=True, timeout=TIMEOUT, **AS_USER)
+        (self._folder / "replica" / "standby.signal").touch()
+
+    def fail_over(self):
+        """Kill the server, and start its replica at the same address. That is read-only until `pg_promote()`."""
+        self.kill()
+        # Processes of the killed server may still be ending.
+        (self._folder / "data").rename(self._folder / "former")
+        (self._folder / "replica").rename(self._folder / "data")
+        self.start()
+        shutil.rmtree(self._folder / "former")
+
     def freeze(self):
         # First, so that it starts no process that the list would miss.
         self._process.send_signal(signal.SIGSTOP)

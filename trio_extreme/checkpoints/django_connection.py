@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from django.db import connections, transaction
+from django.db import InterfaceError, connections, transaction
 
 from trio_extreme.checkpoints import drivers
 from trio_extreme.checkpoints.drivers import Result, Status
@@ -23,6 +23,7 @@ from trio_extreme.errors import InvalidArgument
 class Database(drivers.Database):
     """The database of an alias."""
 
+    has_framework = True
     source_of_address = "settings.DATABASES"
 
     def __init__(self, alias: str, timeout: float) -> None:
@@ -32,7 +33,6 @@ class Database(drivers.Database):
             raise InvalidArgument(f"using must be an alias in settings.DATABASES: {' or '.join(connections.settings)}")
         self.alias = alias
         self.is_postgres = connections[alias].vendor == "postgresql"
-        self.login_time = 3 * timeout
 
     def __repr__(self) -> str:
         return f"using={self.alias}"
@@ -65,6 +65,8 @@ class Connection(LentConnection):
         self._wrapper = wrapper
         self._dbapi = wrapper.connection
         self._atomic: Any = None
+        # After a rollback that fails, `atomic` would connect again, beyond the reach of `cut`.
+        wrapper.connect = _refuse_to_connect
         wrapper.execute_wrappers.append(self._watch_statement)
 
     def in_use(self) -> Any:
@@ -130,6 +132,10 @@ class Connection(LentConnection):
         except Exception as error:
             self._report(error)
             raise
+
+
+def _refuse_to_connect() -> None:
+    raise InterfaceError("the listener's connection is lost")
 
 
 @contextmanager

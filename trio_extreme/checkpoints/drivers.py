@@ -36,6 +36,9 @@ CANCEL_TIME = 1.0
 """Seconds for the server to cancel a statement. After that the connection is cut."""
 _CANCEL_DELAY = 0.05
 
+_TIMEOUTS_PER_LOGIN = 3
+"""A login may try several hosts."""
+
 
 class Unreachable(DatabaseUnavailable):
     """A login got no answer from the server."""
@@ -64,8 +67,8 @@ class Database(ABC):
     is_postgres = True
     #: Where users correct the address.
     source_of_address = "the dsn"
-    #: Seconds for a login, unless the driver has a limit that the store can set.
-    login_time = inf
+    #: Whether a framework logs in. It sends statements too, and its driver's time limit is not the store's to set.
+    has_framework = False
 
     def __init__(self, timeout: float) -> None:
         self.timeout = timeout
@@ -79,7 +82,7 @@ class Database(ABC):
         """Connect. Raises `DatabaseUnavailable`, or `CheckpointError` if the first connection is refused for good."""
         login = login or await self.begin_login()
         try:
-            with trio.move_on_after(self.login_time):
+            with trio.move_on_after(_TIMEOUTS_PER_LOGIN * self.timeout if self.has_framework else inf):
                 await login.done.wait()
                 return login.result()
         except BaseException:

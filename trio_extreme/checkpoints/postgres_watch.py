@@ -124,7 +124,8 @@ class Watch:
         except CheckpointError as error:
             return not isinstance(error, Unreachable)
         if other is None:
-            return False
+            # In a full pool, a framework's first statements wait.
+            return self._database.has_framework and self.is_pooled and bool(self._pid)
         try:
             sql = f"SELECT pid FROM pg_stat_activity WHERE pid = {self._pid}"  # noqa: S608 - a number
             rows = await _fetch_soon(other, sql, deadline - trio.current_time())

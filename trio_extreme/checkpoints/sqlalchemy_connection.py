@@ -33,6 +33,7 @@ _LISTENER = "trio_extreme_listener"
 class Database(drivers.Database):
     """The database of an engine."""
 
+    has_framework = True
     source_of_address = "the engine's URL"
 
     def __init__(self, engine: Any, timeout: float) -> None:
@@ -43,7 +44,6 @@ class Database(drivers.Database):
             raise InvalidArgument(f"engine must be an Engine or an AsyncEngine, not a {type(engine).__name__}")
         self.async_engine = None if engine is self.engine else engine
         self.is_postgres = self.engine.name == "postgresql"
-        self.login_time = 3 * timeout
         if self.is_postgres and self.engine.driver not in _DRIVERS:
             raise InvalidArgument(f"engine must use one of {', '.join(_DRIVERS)}, not {self.engine.driver}")
         if isinstance(self.engine.pool, sqlalchemy.SingletonThreadPool):

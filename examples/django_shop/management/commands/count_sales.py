@@ -6,13 +6,13 @@ from collections import Counter
 from django.core.management.base import BaseCommand
 from django.db.models import F
 
-from examples.django_shop.checkpoints import DjangoCheckpoints
 from examples.django_shop.events import conn
 from examples.django_shop.models import Sales
 from trio_extreme import Event, blocking
+from trio_extreme.checkpoints.django import DjangoCheckpoints
 
 
-def count(events: list[Event], _db: None) -> None:
+def count(events: list[Event], _db: object) -> None:
     """Add a batch of orders to the table."""
     for item, many in Counter(event.json()["item"] for event in events).items():
         Sales.objects.get_or_create(item=item)
