@@ -74,6 +74,8 @@ class Framework:
 
 
 class Alchemy(Framework):
+    """A `Session` under `blocking`."""
+
     def _engine(self) -> Any:
         return create_engine(self._dsn.replace("://", "+psycopg://"), poolclass=NullPool)
 
@@ -95,6 +97,8 @@ class Alchemy(Framework):
 
 
 class AsyncAlchemy(Framework):
+    """An `AsyncSession` under `aio`."""
+
     def __init__(self, driver: str, dsn: str, batch: int, keys: int) -> None:
         from sqlalchemy.ext.asyncio import create_async_engine  # noqa: PLC0415 - see above
 
@@ -138,6 +142,8 @@ class AsyncAlchemy(Framework):
 
 
 class Django(Framework):
+    """A cursor of Django under `blocking`."""
+
     def __init__(self, dsn: str, batch: int, keys: int) -> None:
         import django  # noqa: PLC0415 - see above
         from django.conf import settings  # noqa: PLC0415 - see above

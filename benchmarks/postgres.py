@@ -21,7 +21,7 @@ from typing import NamedTuple
 import psycopg
 import trio
 
-from benchmarks import frameworks
+from benchmarks import frameworks, partitions
 from benchmarks.library import settings
 from benchmarks.memory import peak_memory
 from benchmarks.peer import EVENT_SIZE, STORED_STREAM, running_peer
@@ -201,6 +201,8 @@ def _main() -> None:
         if arguments.events:
             peaks = ", ".join(map(str, measure_memory(server.dsn, arguments.events)))
             print(f"\nPeak memory in MiB after each tenth of {arguments.events:,} events: {peaks}.")
+        print()
+        partitions.report(server.dsn, min(arguments.rounds, 3), arguments.events)
 
 
 if __name__ == "__main__":

@@ -79,7 +79,7 @@ def role(shop, dsn):
 # --- one table, one lock
 
 
-@each_driver(*LENDING)
+@each_driver("asyncpg", "django")
 def test_it_waits_for_our_own_store_takes_over_and_hands_back(driver, start, shop):
     own = partial(start, driver=DRIVERS["own-blocking"], standby=True)
     first = own()
@@ -98,7 +98,7 @@ def test_it_waits_for_our_own_store_takes_over_and_hands_back(driver, start, sho
     assert (shop.rows(), [each.status.handled for each in (first, second, third)]) == (list(range(24)), [2, 20, 2])
 
 
-@each_driver("asyncpg", "django")
+@each_driver("django")
 def test_a_rebuild_a_patch_and_stop(driver, start, shop):
     async def handle(event, db):
         await inserting(driver)(event, db)
@@ -117,7 +117,7 @@ def test_a_rebuild_a_patch_and_stop(driver, start, shop):
     assert (replica.until_failed(), shop.rows()) == (None, [0, 1, 2, 3])
 
 
-@each_driver("asyncpg", "django")
+@each_driver()
 def test_a_schema_of_any_name(driver, start, shop, dsn):
     replica = start(store=driver.store(dsn, schema='a %s :b "c'))
     shop.append(2)
@@ -147,7 +147,7 @@ def test_the_engines_pool_is_not_used_and_autocommit_does_not_apply(driver, star
 # --- who is to blame
 
 
-@each_driver("asyncpg", "psycopg", "django")
+@each_driver("asyncpg")
 @pytest.mark.parametrize("handler", ["lets it through", "raises its own", "swallows it"])
 def test_a_lost_connection_parks_nothing_and_the_lock_is_taken_again(driver, start, shop, handler):
     async def handle(event, db):
@@ -171,7 +171,7 @@ def test_a_lost_connection_parks_nothing_and_the_lock_is_taken_again(driver, sta
     assert [len(each) for each in locks] == [1, 1, 1]
 
 
-@each_driver("asyncpg")
+@each_driver()
 def test_a_restart_of_the_database_is_waited_for(driver, start, shop, postgres, caplog):
     replica = start(on_error=PARK)
     replica.until_in(LIVE)
@@ -183,7 +183,7 @@ def test_a_restart_of_the_database_is_waited_for(driver, start, shop, postgres, 
     assert (shop.rows(), shop.parked(), PASSWORD in caplog.text) == ([0, 1], [], False)
 
 
-@each_driver("asyncpg", "async-psycopg", of=ALCHEMY)
+@each_driver("asyncpg", of=ALCHEMY)
 def test_a_widened_column_parks_nothing_but_data_that_can_never_fit_is_parked(driver, start, shop):
     from sqlalchemy import text  # noqa: PLC0415 - only this test needs it
 
@@ -252,7 +252,7 @@ async def commit_by_itself(driver, db):
     await driver.execute(db, "COMMIT")
 
 
-@each_driver("asyncpg", "django")
+@each_driver("django")
 def test_a_timeout_counts_unless_the_handler_deals_with_it_in_a_savepoint(driver, start, shop):
     steps = [swallow_it, raise_another, let_it_through_a_savepoint]
     steps += [roll_back_to_a_savepoint, roll_back_and_give_up, commit_by_itself]
@@ -283,7 +283,7 @@ async def roll_back_and_go_on(driver, db):
     await driver.face.do(db.commit())
 
 
-@each_driver("asyncpg", "django", of=LENDING)
+@each_driver("asyncpg", of=LENDING)
 @pytest.mark.parametrize("mistake", [swallow_an_error, roll_back_and_go_on])
 def test_a_transaction_that_cannot_commit_does_not_count_as_handled(driver, start, shop, mistake):
     async def handle(event, db):
@@ -361,7 +361,7 @@ def test_a_thread_that_cannot_start_skips_nothing(driver, start, shop, monkeypat
 # --- slow or frozen
 
 
-@each_driver("asyncpg", "django")
+@each_driver()
 def test_a_slow_handler_keeps_its_session(driver, start, shop, caplog):
     async def slow(event, db):
         await inserting(driver)(event, db)
@@ -393,7 +393,7 @@ def test_a_slow_statement_completes_while_logins_are_refused(driver, start, shop
     assert (shop.rows(), caplog.text) == ([0], "")
 
 
-@each_driver("own-aio", "asyncpg", of=["own-aio", "asyncpg", "async-psycopg"])
+@each_driver("own-aio", of=["own-aio", "asyncpg", "async-psycopg"])
 def test_a_replica_whose_loop_is_stuck_loses_the_name_and_comes_back(driver, start, shop):
     stuck = start(timeout=1.5, standby=True, on_error=PARK)
     stuck.until_in(LIVE)
@@ -428,7 +428,7 @@ def test_a_frozen_database_is_noticed_even_in_a_handlers_statement(driver, start
     assert (shop.rows(), shop.parked()) == ([0], [])
 
 
-@each_driver("asyncpg", of=["own-aio", "asyncpg", "async-psycopg"])
+@each_driver(of=["own-aio", "asyncpg", "async-psycopg"])
 def test_cancelling_ends_a_long_statement_and_the_session(driver, start, shop):
     async def handle(event, db):
         await inserting(driver)(event, db)
@@ -445,7 +445,7 @@ def test_cancelling_ends_a_long_statement_and_the_session(driver, start, shop):
 # --- addresses
 
 
-@each_driver("own-aio", "asyncpg")
+@each_driver("own-aio")
 def test_a_rotated_password_is_asked_for_at_the_next_login(driver, start, shop, role, caplog):
     def address():
         if isinstance(answers[-1], Exception):
@@ -478,7 +478,7 @@ def test_an_async_function_for_the_address_runs_on_the_callers_loop(driver, star
     assert loops == [replica.loop]
 
 
-@each_driver("asyncpg", "django")
+@each_driver()
 @pytest.mark.parametrize("wrong", ["password", "database"])
 def test_a_refused_connection_is_raised_without_the_password(driver, start, dsn, wrong):
     address = dsn.replace(PASSWORD, f"{PASSWORD}2") if wrong == "password" else f"{dsn}-missing"
@@ -489,7 +489,7 @@ def test_a_refused_connection_is_raised_without_the_password(driver, start, dsn,
     assert PASSWORD not in "".join(traceback.format_exception(error)) + repr(error.__context__)
 
 
-@each_driver("asyncpg", "django")
+@each_driver("asyncpg")
 def test_a_pool_that_shares_sessions_is_refused(driver, start, shop, pgbouncer):
     error = start(store=driver.store(pgbouncer("transaction", default_pool_size=2))).until_failed()
     assert type(error) is CheckpointError
@@ -506,7 +506,7 @@ def test_a_pool_in_session_mode_works(driver, start, shop, pgbouncer):
     wait_until(lambda: not shop.query(LOCKS))
 
 
-@each_driver("asyncpg", "django", of=LENDING)
+@each_driver("django", of=LENDING)
 def test_the_wrong_face_is_refused(driver, start, dsn):
     other = DRIVERS["own-blocking" if driver.face is AIO else "own-aio"]
     error = start(store=driver.store(dsn), driver=other, on_error=Skip()).until_failed()

@@ -4,6 +4,7 @@ import sqlite3
 import subprocess
 import sys
 from contextlib import closing
+from dataclasses import dataclass
 
 import pytest
 
@@ -11,7 +12,7 @@ from tests.faces.using import AIO, BLOCKING
 from tests.listeners.drivers import Alchemy, Django, inserting, replicas
 from tests.listeners.models import SETUP, SqliteModel
 from tests.support.helpers import new_events
-from trio_extreme import InvalidArgument, ListenerState, Park, blocking
+from trio_extreme import InvalidArgument, ListenerState, NewEvent, Park, Stop, blocking
 from trio_extreme.checkpoints.django import DjangoCheckpoints
 from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints
 from trio_extreme.faces.calls import Call
@@ -69,6 +70,27 @@ def test_replicas_compete_a_bad_event_is_parked_and_a_rebuild_starts_again(drive
     assert model.query("SELECT * FROM trio_extreme_checkpoints") == [("people", "5@people")]
 
 
+def test_an_event_that_cannot_be_decoded_fails_in_its_turn(driver, settings, conn, model):
+    @dataclass
+    class Counted:
+        many: int
+
+    face, handlers = driver.face, driver.face.module.Handlers()
+    handlers.on(Counted)(face.function(inserting(driver)))
+
+    async def listen():
+        async with face.block(face.module.open_connection(settings)) as own:
+            store = driver.store(f"sqlite:///{model.path}")
+            await face.do(
+                face.module.Listener(own, "people", handlers, checkpoints=store, batch=9, on_error=Stop()).run()
+            )
+
+    conn.append("people", [NewEvent.json("Counted", {"many": many}) for many in (1, 1, 1, "x", 1)])
+    face.run(listen())
+    assert model.rows() == [0, 1, 2]
+
+
+@pytest.mark.parametrize("driver", [SYNC], ids=["pysqlite"])
 def test_a_batch_changes_threads_once(driver, start, conn, model, monkeypatch):
     def visit(call, function, **options):
         visits.append(function)

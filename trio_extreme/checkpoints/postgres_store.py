@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import logging
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
@@ -84,6 +85,9 @@ class PostgresStore(SqlCheckpoints[Db]):
     async def _open_session(self, name: str, *, is_concurrent: bool = False) -> AsyncIterator[PostgresSession]:
         """Connect, create the tables, load the checkpoint, and keep the connection alive during the block."""
         memory = self._memories.setdefault(name, Memory())
+        if is_concurrent:
+            # A further connection of a running listener must not create a table that a restore has just dropped.
+            memory = dataclasses.replace(memory, is_interrupted=True)
         connection = await self._database.connect()
         try:
             session = self._new_session(name, connection, memory, is_concurrent=is_concurrent)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from enum import Enum
 from functools import partial
 from inspect import isasyncgenfunction, isawaitable, isgeneratorfunction, signature
@@ -148,19 +149,34 @@ class InTurn:
         self._handle = handle
 
     async def __call__(self, events: list[Event], *more: Any) -> object:
-        if more and isinstance(more[0], Loan) and not more[0].is_visited:
+        if more and isinstance(loan := more[0], Loan):
             # The store's statements run where the caller is, so the batch changes threads once.
-            return await more[0].visit(partial(self, events, *more))
+            return await loan.visit(partial(self._call_each, list(map(self._decode, events)), loan))
         for index, event in enumerate(events):
             self.index = index
             try:  # noqa: SIM105 - `suppress` would cost two calls for each event
                 await trio.lowlevel.checkpoint_if_cancelled()
             except RuntimeError:
-                # This is not Trio's thread.
+                # A handler under asyncio has called `Handlers` with a list.
                 pass
             if await self._handle(event, *more) is STOP:
                 return STOP
         return None  # noqa: ASYNC910 - the listener lets other tasks run
+
+    def _decode(self, event: Event) -> tuple[Callable[..., Awaitable[object]], Event]:
+        """Return the call for an event. Decoding a batch at once is much faster than between its statements."""
+        if isinstance(self._handle, Handlers):
+            # An event that cannot be decoded raises again when it is its turn.
+            with suppress(Exception):
+                return self._handle._find(event)  # noqa: SLF001 - no part of the interface
+        return self._handle, event
+
+    async def _call_each(self, calls: list[tuple[Callable[..., Awaitable[object]], Event]], loan: Loan) -> object:
+        for index, (handle, event) in enumerate(calls):
+            self.index = index
+            if await handle(event, loan) is STOP:
+                return STOP
+        return None  # noqa: ASYNC910 - this is not Trio's thread
 
 
 def _classes_by_type(types: Sequence[object], name: str | None) -> dict[str, type | None]:
