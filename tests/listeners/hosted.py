@@ -4,6 +4,7 @@ import subprocess
 
 import trio
 
+from tests.listeners.models import until
 from tests.support.postgres import PASSWORD, TIMEOUT, find_programs, query
 
 in_thread = trio.to_thread.run_sync
@@ -45,6 +46,9 @@ class Hosted:
         self._set_read_only("off")
 
     async def rotate_password(self):
+        # A wrong password ends a replica that has never connected, such as one that has just been restarted.
+        logins = "SELECT FROM pg_stat_activity WHERE usename = 'clerk' AND backend_start < now() - interval '1 s'"
+        await until(lambda: len(self._query(logins)) >= 2, 0.1)
         password = self._change_password()
         self._query("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'clerk'")
         await self._let_work_go_on()

@@ -13,7 +13,7 @@ import pytest
 
 from tests.faces.using import AIO, wait_until
 from tests.listeners.drivers import ALCHEMY, DRIVERS, LENDING, each_driver, inserting, replicas
-from tests.listeners.models import ROWS, SETUP
+from tests.listeners.models import ROWS, SETUP, blocks_of
 from tests.support.helpers import new_events
 from tests.support.postgres import PASSWORD, find_programs, query
 from trio_extreme import STOP, CheckpointError, InvalidArgument, ListenerState, Park, Skip, blocking
@@ -142,6 +142,17 @@ def test_the_engines_pool_is_not_used_and_autocommit_does_not_apply(driver, star
     replica.stop()
     wait_until(lambda: not shop.query(f"SELECT {OTHERS}"))
     assert shop.rows() == [0, 2]
+
+
+@each_driver()
+def test_the_checkpoint_of_a_copied_store_is_taken_over_as_the_guide_says(driver, start, shop):
+    shop.query("CREATE TABLE checkpoints (name TEXT PRIMARY KEY, checkpoint TEXT)")
+    shop.query("INSERT INTO checkpoints VALUES ('people', '1@people'), ('unused', NULL)")
+    (recipe,) = [block for block in blocks_of("stores", "sql") if "FROM checkpoints" in block]
+    shop.query(recipe)
+    shop.append(3)
+    start().until_at(2)
+    assert shop.rows() == [2]
 
 
 # --- who is to blame

@@ -88,7 +88,7 @@ class LentConnection(Connection):
             self.execute("SELECT 1")
             return True
         # In a pipeline, the beat would receive the results of the handler's statements, and their errors.
-        if hasattr(self.driver, "pgconn") and getattr(self.driver.pgconn, "pipeline_status", 0):
+        if getattr(getattr(self.driver, "pgconn", None), "pipeline_status", None):
             return False
         try:
             self._select_one()
