@@ -98,7 +98,7 @@ def test_it_waits_for_our_own_store_takes_over_and_hands_back(driver, start, sho
     assert (shop.rows(), [each.status.handled for each in (first, second, third)]) == (list(range(24)), [2, 20, 2])
 
 
-@each_driver("django")
+@each_driver()
 def test_a_rebuild_a_patch_and_stop(driver, start, shop):
     async def handle(event, db):
         await inserting(driver)(event, db)
@@ -159,7 +159,9 @@ def test_the_checkpoint_of_a_copied_store_is_taken_over_as_the_guide_says(driver
 
 
 @each_driver("asyncpg")
-@pytest.mark.parametrize("handler", ["lets it through", "raises its own", "swallows it"])
+@pytest.mark.parametrize(
+    "handler", ["lets it through", pytest.param("raises its own", marks=pytest.mark.long), "swallows it"]
+)
 def test_a_lost_connection_parks_nothing_and_the_lock_is_taken_again(driver, start, shop, handler):
     async def handle(event, db):
         locks.append(shop.query(LOCKS))
@@ -500,7 +502,7 @@ def test_a_refused_connection_is_raised_without_the_password(driver, start, dsn,
     assert PASSWORD not in "".join(traceback.format_exception(error)) + repr(error.__context__)
 
 
-@each_driver("asyncpg")
+@each_driver()
 def test_a_pool_that_shares_sessions_is_refused(driver, start, shop, pgbouncer):
     error = start(store=driver.store(pgbouncer("transaction", default_pool_size=2))).until_failed()
     assert type(error) is CheckpointError

@@ -22,7 +22,10 @@ pytestmark = pytest.mark.slow
 SYNC = Alchemy(BLOCKING, "pysqlite")
 
 
-@pytest.fixture(params=[Alchemy(AIO, "aiosqlite"), SYNC, Django()], ids=["aiosqlite", "pysqlite", "django"])
+@pytest.fixture(
+    params=[Alchemy(AIO, "aiosqlite"), pytest.param(SYNC, marks=pytest.mark.long), Django()],
+    ids=["aiosqlite", "pysqlite", "django"],
+)
 def driver(request):
     return request.param
 
