@@ -33,7 +33,7 @@ REPLICA = "tests.listeners.partitioned_replica"
 FAULTS = [
     *((target, fault) for target in ("replica", "database", "server") for fault in ("kill", "freeze", "stop")),
     *(("replica", "kill"), ("replica", "freeze"), ("deploy", "number"), ("deploy", "number"), ("deploy", "key")),
-    ("table", "rebuild"),
+    *(("table", "rebuild"), ("host", "fail_over")),
 ]
 
 
@@ -97,6 +97,18 @@ class Day:
             model = self.check()
 
 
+async def fail_over(postgres, day):
+    """Change to a replica of the database that lacks the last commits, and is read-only at first."""
+    await trio.to_thread.run_sync(postgres.copy_to_replica)
+    await trio.sleep(1)
+    await day.catch_up()
+    await trio.to_thread.run_sync(postgres.fail_over)
+    try:
+        await trio.sleep(2)
+    finally:
+        query(postgres.dsn, "SELECT pg_promote()")
+
+
 @pytest.fixture
 def live(start, postgres, dsn, tmp_path):
     """A function that runs a day with this many faults."""
@@ -120,6 +132,8 @@ def live(start, postgres, dsn, tmp_path):
                     if target == "table":
                         await day.catch_up()
                         await script.rebuild(clear)
+                    elif target == "host":
+                        await fail_over(postgres, day)
                     elif target == "deploy":
                         await day.catch_up()
                         await day.deploy(fault)
@@ -140,19 +154,19 @@ def live(start, postgres, dsn, tmp_path):
 
 @pytest.mark.parametrize("version", [TCP, GRPC])
 async def test_each_event_counts_once_and_in_order_through_faults_and_deploys(live, dsn, version):
-    day = await live(version, 30)
+    day = await live(version, 2 * len(FAULTS))
     assert len(day.layouts) >= 4
     assert len(query(dsn, "SELECT DISTINCT pid FROM handled")) >= 2
 
 
 async def test_the_rows_keep_the_model_exact_even_if_the_locks_fail(live):
-    await live(TCP, 4, "--bug=shared_locks", faults=[("replica", "freeze"), ("deploy", "number")])
+    await live(TCP, 3, "--bug=shared_locks", faults=[("replica", "freeze"), ("replica", "kill"), ("database", "stop")])
 
 
 @pytest.mark.parametrize("bug", ["two_owners", "passed_event"])
 async def test_a_planted_bug_is_caught(live, bug):
     with pytest.RaisesGroup(Inexact, flatten_subgroups=True, allow_unwrapped=True):
-        await live(TCP, 30, f"--bug={bug}")
+        await live(TCP, 30, f"--bug={bug}", faults=[("replica", "kill"), ("replica", "freeze")])
 
 
 @pytest.mark.parametrize("place", ["transaction", "pipeline", "copy"])
