@@ -19,12 +19,11 @@ import trio
 from trio_extreme.aggregates.outages import settings_of
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import OutcomeUnknown, TrioExtremeError, WrongExpectedVersion
-from trio_extreme.grpc.atomic import RECORDS
-from trio_extreme.grpc.session import AskFeatures
 from trio_extreme.model.appends import NewAppend
 from trio_extreme.model.events import NewEvent
 from trio_extreme.model.values import Position
 from trio_extreme.operations.atomic import CHECKS
+from trio_extreme.operations.filtering import CheckFilterSupport
 
 T = TypeVar("T")
 
@@ -52,8 +51,8 @@ async def require_checks(conn: Connection) -> None:
     """Raise `Unsupported` unless the server has atomic appends with checks."""
     if not settings_of(conn).grpc:
         raise CHECKS.missing_over_tcp()
-    features = await conn._engine.requests.call(AskFeatures())  # noqa: SLF001 - as in `settings_of`
-    if RECORDS.lower() not in features.methods:
+    traits = await conn._engine.requests.call(CheckFilterSupport())  # noqa: SLF001 - as in `settings_of`
+    if not traits.has_checks:
         raise CHECKS.missing()
 
 

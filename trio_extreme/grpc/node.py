@@ -31,6 +31,7 @@ async def check_filter_support(exchange: Exchange, _: CheckFilterSupport) -> Ser
         searches=features.version >= SAYS_CAUGHT_UP,
         # Both came with 26.0.3.
         takes_deleted_for_missing=RECORDS.lower() in features.methods,
+        has_checks=RECORDS.lower() in features.methods,
     )
 
 

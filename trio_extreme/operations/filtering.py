@@ -101,6 +101,8 @@ class ServerTraits(NamedTuple):
     searches: bool = False
     #: A soft-deleted stream accepts an append without events that expects NO_STREAM. Over TCP this cannot be seen.
     takes_deleted_for_missing: bool = False
+    #: An atomic append can check streams that it does not write to.
+    has_checks: bool = False
 
 
 class CheckFilterSupport(Operation[ServerTraits]):
