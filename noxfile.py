@@ -28,8 +28,8 @@ ASYNC_RULES = [*range(100, 107), 109, 110, 113, 116, *range(118, 124), 900, 912]
 CHECKPOINT_RULES = [910, 911]
 INTERNAL = re.compile(
     r"^(tests|benchmarks|examples)/|/(cli|browsing|faces|grpc)/|/copying/(?!copier)|/checkpoint_kit"
-    r"|/listeners/(control|follower|lag|parking|reaching|source|transactions|group)"
-    r"|/checkpoints/(sql\.|postgres_connection|postgres_session)"
+    r"|/listeners/(control|follower|lag|parking|reaching|source|transactions|group|partitions/)"
+    r"|/checkpoints/(sql\.|callers|driver|loans|postgres_(store|watch)|\w+_(connection|session))"
     r"|/aggregates/(loading|turns)|/client/probing"
     r"|/admin/(?!admin\.)|/embedded/(projections/own/|web/projection_pages)|/engine/pipeline|/reading/errand"
 )

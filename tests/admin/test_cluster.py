@@ -63,7 +63,7 @@ async def test_the_addresses_of_a_dns_name_are_asked_if_the_name_leads_to_a_sile
     server = WebServer(nursery, None, None, READY, Response(200))
     trio.socket.set_custom_hostname_resolver(Names(["10.0.0.1", "10.0.0.2"]))
     async with open_admin(Settings(cluster_dns="es"), connect=server.connect) as admin:
-        await admin.reset_projection("p")
+        await admin.enable_projection("p")
     assert [host for host, _ in server.addresses] == ["es", "10.0.0.1", "10.0.0.2", "10.0.0.2"]
 
 
@@ -74,7 +74,7 @@ async def test_a_change_that_may_have_arrived_goes_to_no_other_node(nursery, ans
     server = WebServer(nursery, READY, answer, READY, Response(200))
     async with open_admin(SEEDS, connect=server.connect) as admin:
         with pytest.raises(error):
-            await admin.reset_projection("p")
+            await admin.enable_projection("p")
     assert server.addresses == [("a", 2113)] * 2
 
 
@@ -89,7 +89,7 @@ async def test_a_redirected_change_goes_to_the_next_node_but_not_to_a_stranger(n
     server = WebServer(nursery, READY, REDIRECT, READY, REDIRECT)
     async with open_admin(SEEDS, connect=server.connect) as admin:
         with pytest.raises(NotMaster, match="c:2113"):
-            await admin.reset_projection("p")
+            await admin.enable_projection("p")
     assert [host for host, _ in server.addresses] == ["a", "a", "b", "b"]
 
 

@@ -28,7 +28,7 @@ RESET_PROJECTION = "Projections/Reset"
 async def test_a_change_that_timed_out_on_its_way_is_in_doubt(nursery, status):
     async with open_admin("eventstore://db", connect=WebServer(nursery, Response(status)).connect) as admin:
         with pytest.raises(OutcomeUnknown, match=str(status)):
-            await admin.reset_projection("p")
+            await admin.enable_projection("p")
 
 
 @pytest.mark.parametrize(

@@ -119,7 +119,7 @@ async def test_a_wrong_address_and_missing_projections_fail_at_once(version):
 async def test_a_change_that_a_server_refused_is_sent_again(nursery, refusal):
     server = WebServer(nursery, refusal, Response(200))
     async with open_admin(SINGLE, connect=server.connect) as admin:
-        await admin.reset_projection("p")
+        await admin.enable_projection("p")
     assert len(server.requests) == 2
 
 
@@ -137,7 +137,7 @@ async def test_a_change_that_may_have_been_made_ends_the_waiting(nursery, answer
     server = WebServer(nursery, NOT_READY, answer, Response(200))
     async with open_admin(SINGLE, connect=server.connect) as admin:
         with pytest.raises(error):
-            await admin.reset_projection("p")
+            await admin.enable_projection("p")
     assert len(server.addresses) == 2
 
 

@@ -117,8 +117,11 @@ async def test_projections(nursery):
     assert server.requests[0].target == "/projection/$streams"
     for verb in ("enable", "disable", "reset"):
         call = f"{verb}_projection"
-        _, server = await run_call(nursery, lambda admin, call=call: getattr(admin, call)("a b"), told({"name": "a b"}))
-        assert (server.requests[0].method, server.requests[0].target) == ("POST", f"/projection/a%2520b/command/{verb}")
+        # A reset first looks which engine the projection has.
+        answers = [told(PROJECTION)] * (verb == "reset") + [told({"name": "a b"})]
+        _, server = await run_call(nursery, lambda admin, call=call: getattr(admin, call)("a b"), *answers)
+        last = server.requests[-1]
+        assert (last.method, last.target) == ("POST", f"/projection/a%2520b/command/{verb}")
 
 
 async def test_the_state_of_a_projection(nursery):

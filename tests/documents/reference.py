@@ -48,6 +48,8 @@ MODULES = {
     "embedded": "The [embedded node](embedded.md).",
     "testing": "[Helpers for tests](testing.md). The pytest fixtures need no import.",
     "checkpoints": "For [checkpoint stores of your own](stores.md#your-own-checkpoint-store).",
+    "checkpoints.sqlalchemy": "For [read models through SQLAlchemy](stores.md).",
+    "checkpoints.django": "For [read models through Django](stores.md).",
     "copying": "For [moving to another server](moving.md).",
     "telemetry": "[OpenTelemetry](observability.md#opentelemetry), with the extra `otel`.",
 }

@@ -9,6 +9,10 @@ from tests.interface.record import RELEASED, interface
 
 ORDER = "the order of the log is one of the orders that were possible before"
 THREAD = "run_blocking also calls the function in a thread"
+NEVER_THERE = {
+    f"{module}.Copier.emitted is gone": "no Copier had it: the record took an attribute of another object for its own"
+    for module in ("trio_extreme", "trio_extreme.copying")
+}
 INTENDED = {
     "fffb429": {
         "trio_extreme.Settings: the default of first_attempts was 10, and is 0": (
@@ -26,8 +30,8 @@ INTENDED = {
         "trio_extreme.open_copier: the default of keep_order was False, and is True": ORDER,
         "trio_extreme.copying.open_copier: the default of keep_order was False, and is True": ORDER,
     },
-    "74bb5c2": {},
-    "903d52a": {},
+    "74bb5c2": NEVER_THERE,
+    "903d52a": NEVER_THERE,
 }
 """For each release, the whole lines that `breaks` yields, each with the reason why users can live with it."""
 

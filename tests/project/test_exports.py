@@ -24,6 +24,8 @@ PUBLIC_MODULES = [
     ".blocking",
     ".browsing",
     ".checkpoints",
+    ".checkpoints.django",
+    ".checkpoints.sqlalchemy",
     ".copying",
     ".embedded",
     ".telemetry",
