@@ -91,6 +91,9 @@ class RequestManager:
         # The sweeper's next wake-up time, and the scope that can wake it earlier.
         self._wake = inf
         self._sleep_scope = trio.CancelScope()
+        # True while the sweeper has nothing to wait for.
+        self._is_idle = False
+        self._longest_sleep = min(settings.attempt_timeout, settings.operation_timeout, 1.0)
 
     @property
     def servers(self) -> int:
@@ -198,6 +201,8 @@ class RequestManager:
         if self._current.session is None or not self.limiter.acquire_nowait(request):
             return None
         self._requests[request] = None
+        if self._is_idle:
+            self._resume_sweeping()
         self._dispatch(request)
         return request
 
@@ -224,6 +229,8 @@ class RequestManager:
             msg = f"the request has {size:,} bytes; the limit is {limit:,} (max_frame_size): append less at a time"
             raise FrameTooLarge(msg, size, limit)
         self._requests[request] = None
+        if self._is_idle:
+            self._resume_sweeping()
         if not self.limiter.acquire_nowait(request):
             if request.operation.changed_stream:
                 self.order.reserve(request)
@@ -247,6 +254,8 @@ class RequestManager:
         """Send a subscription again that was open before. It does not wait for room."""
         self._current.forget(request)
         self._requests[request] = None
+        if self._is_idle:
+            self._resume_sweeping()
         request.has_renewed = request.has_caught_up = False
         request.wait()
         self._dispatch(request)
@@ -293,6 +302,7 @@ class RequestManager:
         if self.settings.is_cluster:
             # A connection to a replica outlives the master, so an election can begin at any time.
             self._electing_until = trio.current_time() + ELECTION if self.settings.mode == "write" else inf
+            self._resume_sweeping()
         for request in sorted(self._requests, key=_serial):
             # A request without a serial has just been admitted, and its own task sends it.
             if request.serial:
@@ -424,14 +434,13 @@ class RequestManager:
 
         One task does it for all, because a cancel scope for each request would cost more than the request. One that
         starts while this sleeps cannot be out of time before it wakes, because no deadline is nearer than the shortest
-        timeout.
+        timeout. Without requests it sleeps until the next one.
         """
-        shortest = min(self.settings.attempt_timeout, self.settings.operation_timeout, 1.0)
         while True:
             now = trio.current_time()
             if now >= self._electing_until:
                 self._electing_until = 0.0
-            wake = now + shortest
+            wake = now + self._longest_sleep
             for request in tuple(self._requests):
                 due = request.expires
                 if due <= now:
@@ -440,9 +449,14 @@ class RequestManager:
                     due = request.deadline
                 if now < due < wake:
                     wake = due
-            self._wake = max(wake, now + SWEEP_RESOLUTION)
+            self._is_idle = not self._requests and self._electing_until in (0.0, inf)
+            self._wake = inf if self._is_idle else max(wake, now + SWEEP_RESOLUTION)
             with trio.CancelScope(deadline=self._wake) as self._sleep_scope:
                 await trio.sleep_forever()
+
+    def _resume_sweeping(self) -> None:
+        self._is_idle = False
+        self._wake = self._sleep_scope.deadline = min(self._wake, trio.current_time() + self._longest_sleep)
 
     def _expire(self, request: PendingRequest[Any], now: float) -> None:
         if request.state in (OPEN, DONE):

@@ -76,6 +76,7 @@ class GrpcSession(Session):
         self._last_id = 0
         self._exchanges: dict[Hashable, list[Exchange]] = {}
         self._appends: dict[tuple[EncodedCredentials, bool], AppendCalls] = {}
+        self._first_append = trio.lowlevel.ParkingLot()
         self._features: Features | None = None
         self._nursery: trio.Nursery
         self._has_started = trio.Event()
@@ -111,6 +112,7 @@ class GrpcSession(Session):
         key = request.credentials, request.operation.require_master is not False
         if key not in self._appends:
             self._appends[key] = AppendCalls(self, key[0], leader=key[1])
+            self._first_append.unpark()
         self._appends[key].put(correlation)
 
     def repeat(self, request: PendingRequest[Any]) -> None:
@@ -306,6 +308,8 @@ class GrpcSession(Session):
 
     async def _close_idle_calls(self) -> None:
         while True:
+            if not self._appends:
+                await self._first_append.park()
             await trio.sleep(CHECK_INTERVAL)
             for calls in self._appends.values():
                 calls.reset_if_stuck()
