@@ -22,7 +22,7 @@ from trio_extreme import (
 from trio_extreme.grpc.messages import METHODS
 from trio_extreme.net.http import Response
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("autojump_clock")]
 
 URL = "esdb://admin:changeit@db:2113?tls=false"
 STOPPED = {"name": "p", "status": "Stopped", "mode": "Continuous", "position": "s: 1"}

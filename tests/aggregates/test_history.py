@@ -29,6 +29,8 @@ from trio_extreme import (
 )
 from trio_extreme.embedded import User, open_node
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def node(version, autojump_clock):
@@ -84,7 +86,6 @@ async def test_a_stream_without_its_beginning_is_refused(node, conn, accounts, l
 
 
 @pytest.mark.parametrize("loss", LOSSES)
-@pytest.mark.slow
 async def test_if_that_is_allowed_the_state_is_that_of_the_events_left(conn, options, loss):
     accounts, (lose, left) = accounts_on(conn, whole_history=False, **options), LOSSES[loss]
     await fill(accounts)
@@ -136,7 +137,6 @@ async def test_a_soft_delete_is_noticed_with_few_rights(node, conn, may_write):
 
 
 @pytest.mark.parametrize("restored", [(), (1,), (1, 7, 3), (1, 2, 7), (1, 7, 7, 7), "by hand"], ids=str)
-@pytest.mark.slow
 async def test_a_restore_leaves_nothing_of_the_lost_events_in_the_cache(version, autojump_clock, restored):
     # With a clock that stands still, only the ids differ. Ids that were chosen by hand do not, but then the times do.
     is_by_hand = restored == "by hand"
@@ -210,7 +210,6 @@ class Counting:
         return total + event.amount
 
 
-@pytest.mark.slow
 async def test_with_the_cache_a_command_makes_the_same_requests_on_any_stream(conn):
     counting, costs = Counting(), []
     accounts = accounts_on(conn, initial=int, evolve=counting, cache_size=1000)

@@ -7,6 +7,8 @@ import trio
 
 from tests.aggregates.accounts import Account, Deposited, Withdrawn, accounts_on, changes_in, deposit, warnings_in
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def accounts(accounts, nursery):

@@ -33,6 +33,8 @@ from trio_extreme import (
 )
 from trio_extreme.embedded import open_cluster
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT = 5
 
 
@@ -283,7 +285,6 @@ async def test_a_lag_of_more_than_the_timeout_is_named_for_the_whole_queue(versi
     assert seconds == pytest.approx([2] * 4, abs=0.3)
 
 
-@pytest.mark.slow
 async def test_a_long_wait_for_a_follower_is_logged(version, autojump_clock, caplog):
     async with on_a_follower(version, 62, operation_timeout=100) as (_, conn):
         accounts = accounts_on(conn)

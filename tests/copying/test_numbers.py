@@ -8,6 +8,8 @@ import trio
 from tests.copying.helpers import EMITTED, events, log, read, scavenge, shown, types
 from trio_extreme import ANY, Acl, CopyStopped, Filter, NewEvent, StreamMetadata, open_copier
 
+pytestmark = pytest.mark.slow
+
 
 async def truncate(conn, stream, kinds, **limit):
     await conn.append(stream, events(*kinds))
@@ -157,7 +159,6 @@ async def test_the_way_back_appends_after_events_that_a_filter_left_out(servers,
     assert await servers.differences(back=True, filter=chosen) == []
 
 
-@pytest.mark.slow
 async def test_a_link_to_an_early_event_is_translated_after_many_gaps(servers):
     """Each part of the log adds a record of gaps, and the records are read twenty at a time."""
     async with servers.open(filter=Filter.by_type(regex="[^x]")) as copier:

@@ -6,6 +6,8 @@ import trio
 from tests.copying.helpers import events, log, scavenge, shown
 from trio_extreme import ANY, Connection, NewEvent, StreamMetadata, open_connection, open_copier
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def overtake(servers):

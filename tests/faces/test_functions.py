@@ -43,6 +43,8 @@ from trio_extreme import (
 )
 from trio_extreme.embedded import Node
 
+pytestmark = pytest.mark.slow
+
 tenant = ContextVar("tenant", default=None)
 
 
@@ -138,7 +140,6 @@ async def test_a_decision_runs_at_the_caller_and_the_state_is_built_in_trio(face
     assert places == {**at_caller, "initial": {"trio"}, "evolve": {"trio"}}
 
 
-@pytest.mark.slow
 @in_face
 async def test_a_fanout_and_a_group_call_at_the_caller(face, server, settings, places):
     write(settings, 1, group=True)

@@ -22,6 +22,8 @@ from trio_extreme import (
     blocking,
 )
 
+pytestmark = pytest.mark.slow
+
 ON_A_CONNECTION = {
     "Aggregates": lambda kind, conn: kind(conn, TYPES, initial=Account, evolve=evolve),
     "Listener": lambda kind, conn: kind(conn, "people", print, checkpoints=MemoryCheckpoints()),

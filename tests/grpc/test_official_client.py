@@ -12,6 +12,8 @@ import trustme
 
 from trio_extreme.testing.threaded import serve_event_store
 
+pytestmark = pytest.mark.slow
+
 official = pytest.importorskip("kurrentdbclient", reason="it needs a newer protobuf than `nox -s lowest` installs")
 errors, State = official.exceptions, official.StreamState
 

@@ -18,7 +18,7 @@ from tests.support.other_servers import as_26_2
 from trio_extreme.embedded import User, open_cluster, open_node
 from trio_extreme.embedded.grpc.errors import access_denied, handler_failed
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("autojump_clock")]
 
 FROM_START = te.PersistentSettings(start_from=te.START)
 ONLY_S = te.Filter.by_stream(regex="^s$")

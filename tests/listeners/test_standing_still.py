@@ -27,6 +27,8 @@ from trio_extreme import (
 )
 from trio_extreme.checkpoints import DatabaseUnavailable
 
+pytestmark = pytest.mark.slow
+
 SECRET = "4111 1111"
 
 

@@ -28,6 +28,8 @@ from pydantic import (
 from trio_extreme import EventTypes, InvalidArgument, NewEvent
 from trio_extreme.testing import recorded
 
+pytestmark = pytest.mark.slow
+
 NUMBERS = ["19.90", "19.99", "20.0", "1", "-0.10", "1e2", "1.5E-3", "1.123456789012345678901234567", "7" * 25]
 
 
