@@ -503,8 +503,9 @@ def test_a_refused_connection_is_raised_without_the_password(driver, start, dsn,
 
 
 @each_driver()
-def test_a_pool_that_shares_sessions_is_refused(driver, start, shop, pgbouncer):
-    error = start(store=driver.store(pgbouncer("transaction", default_pool_size=2))).until_failed()
+@pytest.mark.parametrize("mode", ["transaction", "statement"])
+def test_a_pool_that_shares_sessions_is_refused(driver, start, shop, pgbouncer, mode):
+    error = start(store=driver.store(pgbouncer(mode, default_pool_size=2))).until_failed()
     assert type(error) is CheckpointError
     assert "a pool that shares sessions" in str(error)
     assert shop.query(LOCKS) == []

@@ -26,6 +26,7 @@ from trio_extreme.checkpoints.postgres_errors import (
     is_answer_to_login,
     is_lasting_refusal,
     is_operational,
+    is_sign_of_shared_session,
 )
 from trio_extreme.errors import CheckpointError
 
@@ -98,6 +99,13 @@ class Database(ABC):
         log_in, start = await self._prepare_login()
         return Job(partial(self._log_in, log_in), start)
 
+    def wrong_pool(self) -> CheckpointError:
+        """Return the error for a pool that is not in session mode."""
+        return CheckpointError(
+            f"{self.title} is behind a pool that shares sessions, such as PgBouncer in transaction mode, and a "
+            "listener needs its own for its lock: use the direct address of the database, or a pool in session mode"
+        )
+
     @abstractmethod
     async def _prepare_login(self) -> tuple[Callable[[], Connection], Start]:
         """Return a blocking function that connects, and the way to run it."""
@@ -114,6 +122,8 @@ class Database(ABC):
         raise failure
 
     def _explain(self, error: Exception) -> CheckpointError:
+        if not self._has_connected and is_sign_of_shared_session(error):
+            return self.wrong_pool()
         is_known = is_operational(error) or bool(code_of(error))
         # Any other text may quote the address.
         reason = first_line(error) if is_known else f"connecting raised {type(error).__name__}"

@@ -37,7 +37,7 @@ _OF_ASYNCPG = re.compile(r"unexpected (number of attributes|data type) of compos
 # libpq reports no code for a failed attempt to connect. A server that speaks another language is waited for instead.
 _REFUSED = re.compile(
     r"authentication failed|no password supplied|pg_hba\.conf|(database|role) \".*\" does not exist"
-    r"|no such database|unsupported startup parameter|statement pooling mode"  # PgBouncer's
+    r"|no such database|unsupported startup parameter"  # PgBouncer's
 )
 
 # In every language, libpq puts a colon and two spaces between the server's severity and its message.
@@ -89,7 +89,7 @@ def is_answer_to_login(error: BaseException) -> bool:
 
 def is_lasting_refusal(error: BaseException) -> bool:
     """Return whether a login has failed because of a wrong password, role or database."""
-    return code_of(error) in _OF_POOL or _REFUSED.search(first_line(error)) is not None
+    return _REFUSED.search(first_line(error)) is not None
 
 
 def may_pass(error: BaseException, *, has_old_plans: bool = False) -> bool:

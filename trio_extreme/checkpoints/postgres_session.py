@@ -116,7 +116,7 @@ class PostgresSession(DriverSession):
             try:
                 # Before anything is set or locked, which other clients of the pool would inherit.
                 if await self._watch.shares_its_session():
-                    raise self._wrong_pool()
+                    raise self.connection.database.wrong_pool()
                 await self._prepare_driver()
             except CheckpointError:
                 raise
@@ -204,17 +204,10 @@ class PostgresSession(DriverSession):
 
     def _explain(self, error: Exception) -> CheckpointError:
         if self._shows_wrong_pool(error):
-            return self._wrong_pool()
+            return self.connection.database.wrong_pool()
         if is_operational(error) or self._is_failure_of_database(error) or may_pass(error):
             return self._unavailable(error)
         return self._failed(error)
-
-    def _wrong_pool(self) -> CheckpointError:
-        return CheckpointError(
-            f"{self.connection.database.title} is behind a pool that shares sessions, such as PgBouncer in "
-            "transaction mode, and a listener needs its own for its lock: use the direct address of the database, or "
-            "a pool in session mode"
-        )
 
     # --- these block
 

@@ -75,6 +75,8 @@ class Database(drivers.Database):
     def _connect(self, start: Start, loop: asyncio.AbstractEventLoop | None) -> Connection:
         # A pool of its own logs in as the engine's does, with its events. So no lock or timeout can get into that one.
         pool = self.engine.pool.recreate() if self.is_postgres else None
+        if pool is not None and self.engine.driver == "psycopg2":
+            event.listen(pool, "connect", _try_transaction, insert=True)
         pooled = self.engine.raw_connection() if pool is None else pool.connect()
         try:
             connection = sqlalchemy.Connection(self.engine, pooled)
@@ -224,6 +226,19 @@ class Connection(LentConnection):
     def _check_statement(self, _connection: object, _cursor: object, sql: str, *_: object) -> None:
         if self._report is not None:
             check_statement(sql)
+
+
+def _try_transaction(driver: Any, _record: object) -> None:
+    """Run the first transaction of a connection of psycopg2, and raise the reason if it is refused."""
+    try:
+        with driver.cursor() as cursor:
+            cursor.execute("SELECT 1")
+        driver.rollback()
+    except driver.OperationalError as error:
+        # If a pool sends its reason and closes the connection, psycopg2's error only tells of the closing.
+        reason = driver.info.error_message or str(error)
+        driver.close()
+        raise driver.OperationalError(reason) from error
 
 
 def _pass_on_error(context: Any) -> None:
