@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Protocol
 import trio
 
 if TYPE_CHECKING:
-    from asyncio import AbstractEventLoop
+    import asyncio
 
 
 class Caller(Protocol):
@@ -20,7 +20,7 @@ class Caller(Protocol):
     module: ClassVar[str]
 
     @property
-    def loop(self) -> AbstractEventLoop | None:
+    def loop(self) -> asyncio.AbstractEventLoop | None:
         """The caller's loop, under asyncio."""
 
     def visit(self, function: Callable[[], Awaitable[Any]], *, is_concurrent: bool = False) -> Awaitable[Any]:
@@ -37,7 +37,7 @@ def find_caller() -> Caller | None:
     return caller
 
 
-def find_loop() -> AbstractEventLoop | None:
+def find_loop() -> asyncio.AbstractEventLoop | None:
     """Return the loop of asyncio that this task works for, if there is one."""
     caller = find_caller()
     return None if caller is None else caller.loop

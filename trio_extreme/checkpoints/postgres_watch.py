@@ -66,7 +66,7 @@ class Watch:
             return False
         finally:
             if other is not None:
-                await other.close()
+                await other.close()  # noqa: ASYNC102 - it is shielded
 
     async def keep_alive(self) -> None:
         """Show the server that this process is not frozen, and cut the connection if the server is."""
@@ -130,7 +130,7 @@ class Watch:
             sql = f"SELECT pid FROM pg_stat_activity WHERE pid = {self._pid}"  # noqa: S608 - a number
             rows = await _fetch_soon(other, sql, deadline - trio.current_time())
         finally:
-            await other.close()
+            await other.close()  # noqa: ASYNC102 - it is shielded
         # A full pool accepts the login, and then lets the statement wait or refuses it.
         return self.is_pooled if rows is None else bool(rows) or not self._pid
 
