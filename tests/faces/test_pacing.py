@@ -1,6 +1,8 @@
 """An idle loop leaves Trio's thread asleep, and a busy one gives way to it."""
 
 import asyncio
+from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
@@ -37,3 +39,41 @@ async def test_a_busy_loop_gives_way_while_no_call_waits(settings, monkeypatch):
         busy = asyncio.create_task(compute())
         await until(AIO, lambda: len(turns) >= 3)
         await cancel(busy)
+
+
+class BusyLoop:
+    """Stands for a loop that computes all the time, for its clock, and for Trio's thread."""
+
+    has_work = True
+
+    def __init__(self, monkeypatch):
+        self.time = self.turn = 0.0
+        monkeypatch.setattr(pacing, "now", lambda: self.time)
+        monkeypatch.setattr(pacing, "time", SimpleNamespace(thread_time=lambda: self.time))
+        pacing.pace(self, self)
+
+    def call_later(self, rest, function, *args, context):
+        self.rest, self._look = rest, partial(function, *args)
+        return SimpleNamespace(cancel=lambda: None)
+
+    def give_way(self, seconds):
+        self.time += min(self.turn, 1.01 * seconds)
+
+    def rests(self, count):
+        """Return the milliseconds before each of the next turns."""
+        rests = []
+        for _ in range(count):
+            rests.append(round(self.rest * 1000, 1))
+            self.time += self.rest
+            self._look()
+        return rests
+
+
+def test_turns_become_rarer_until_a_call_or_until_trio_uses_one_up(monkeypatch):
+    loop = BusyLoop(monkeypatch)
+    assert loop.rests(5) == [1, 1, 1, 1.5, 2]
+    assert max(loop.rests(100)) == 10
+    pacing.pace(loop, loop)
+    assert loop.rests(5) == [1, 1, 1, 1.5, 2]
+    loop.turn = 1
+    assert loop.rests(5) == [2.5, 1, 1, 1, 1]

@@ -74,6 +74,7 @@ class _Mirror:
             await callback.run()
             self._running = None
             del _serving[task]
+            pace(callback.call.home.thread, task.get_loop())
 
     def interrupt(self, callback: Callback) -> None:
         if self._running is callback:
