@@ -255,17 +255,24 @@ class PostgresSession(DriverSession):
 
     def _update(self, move: Move) -> bool:
         with self._needing_table() as table:
-            sql, last = (_INSERT, table) if move.old is None else (_UPDATE, move.old)
-            return self.connection.execute(self._format(sql), move.new, move.name or self.name, last).changed == 1
+            return self.connection.execute(*self._statement_of(move, table)).changed == 1
+
+    def _statement_of(self, move: Move, table: str) -> tuple[str, str, str, str]:
+        """Return the SQL that moves a checkpoint, followed by its parameters."""
+        sql, last = (_INSERT, table) if move.old is None else (_UPDATE, move.old)
+        return self._format(sql), move.new, move.name or self.name, last
 
     def _begin(self) -> None:
+        self._note_begin()
+        super()._begin()
+
+    def _note_begin(self) -> None:
         self._obstacle = None
         if self._plans is _Plans.NEW:
             self._plans = _Plans.OLD
-        super()._begin()
 
-    def _commit(self) -> None:
-        super()._commit()
+    def _note_commit(self) -> None:
+        super()._note_commit()
         if self._move is not None and self._move.name is None:
             self._memory.has_row = True
 

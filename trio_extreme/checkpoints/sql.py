@@ -158,7 +158,7 @@ class Session(ABC):
             yield db
             db.end()
             if self._failure is None:
-                await self._run_own(self._finish)
+                await self._complete()
         except Exception as error:
             # If the rollback finds the database lost, that may be why the handler failed.
             await self._abort(db, error)  # noqa: ASYNC120 - it is shielded
@@ -189,6 +189,9 @@ class Session(ABC):
 
     async def _run_in_transaction(self, function: Callable[[Any], T]) -> T:
         return await self._run(self._begin_and_call, function)
+
+    async def _complete(self) -> None:
+        await self._run_own(self._finish)
 
     async def _run_own(self, method: Callable[[*Ts], T], *args: *Ts) -> T:
         """Run statements that are not the handler's: their errors become `CheckpointError`."""
@@ -240,7 +243,10 @@ class Session(ABC):
         if self._state is State.BEGUN or self._move is not None:
             self._begin_once()
             self._commit()
-            self._state = State.ENTERED
+            self._note_commit()
+
+    def _note_commit(self) -> None:
+        self._state = State.ENTERED
         if self._move is not None and self._move.name is None:
             self.known = self._move.new
 
