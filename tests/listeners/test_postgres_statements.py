@@ -1,4 +1,4 @@
-"""A handler's statements after its first one, which PostgreSQL's store runs without a thread."""
+"""A handler's statements, and their transaction, which PostgreSQL's store runs without a thread."""
 
 import threading
 
@@ -72,6 +72,52 @@ async def test_the_transaction_goes_on_after_an_error_or_a_cancellation_in_a_sav
     assert await db.execute("INSERT INTO seen VALUES (1), (2)") == 2
 
 
+async def test_a_transaction_of_single_statements_needs_no_thread(dsn, monkeypatch):
+    store = PostgresModel(dsn).store(timeout=600)
+    async with store.hold("people"):
+        with monkeypatch.context() as patch:
+            patch.delattr(trio.lowlevel, "start_thread_soon")
+            for old, new in [(None, "0@people"), ("0@people", "1@people")]:
+                async with store.transaction("people", old, new) as db:
+                    await db.execute("SELECT 1")
+        # This starts from the checkpoint that the session has noted.
+        await store.store("people", "2@people")
+        assert await store.load("people") == "2@people"
+
+
+async def test_the_first_statement_can_be_repeated_after_its_wait_for_the_checkpoint_was_cancelled(dsn):
+    model = PostgresModel(dsn)
+    store = model.store()
+    async with store.hold("people"):
+        await store.store("people", "0@people")
+        async with store.transaction("people", "0@people", "1@people") as db:
+            async with store.begin("people") as rival:
+                await rival.execute("SELECT FROM trio_extreme_checkpoints FOR UPDATE")
+                with pytest.raises(trio.TooSlowError), trio.fail_after(0.05):
+                    await db.execute("INSERT INTO seen VALUES (0)")
+            await db.execute("INSERT INTO seen VALUES (1)")
+        assert (model.rows(), await store.load("people")) == ([1], "1@people")
+
+
+async def test_a_commit_that_succeeds_after_its_cancellation_is_noted(dsn, monkeypatch):
+    steps = psycopg.Transaction._exit_gen
+
+    def cancel_and_commit(*args):
+        scope.cancel()
+        return steps(*args)
+
+    model = PostgresModel(dsn)
+    store = model.store(timeout=600)
+    async with store.hold("people"):
+        with monkeypatch.context() as patch, trio.CancelScope() as scope:
+            patch.setattr(psycopg.Transaction, "_exit_gen", cancel_and_commit)
+            async with store.transaction("people", None, "0@people") as db:
+                await db.execute("INSERT INTO seen VALUES (0)")
+        assert scope.cancelled_caught
+        await store.store("people", "1@people")
+        assert (model.rows(), await store.load("people")) == ([0], "1@people")
+
+
 def with_keywords_only(steps):
     return lambda cursor, query, *, params=None: steps(cursor, query, params)
 
@@ -120,4 +166,25 @@ async def test_no_event_is_lost_if_psycopg_removes_or_changes_its_generator(dsn,
             async with running(listener):
                 await listener.reached(await conn.append("people", new_events(2)))
     assert (model.rows(), listener.status.errors) == ([0, 1, 2, 3], 0)
+    assert caplog.text.count("each statement of a handler needs a thread") == 1
+
+
+@pytest.mark.parametrize(("method", "generator"), [("__enter__", "_enter_gen"), ("__exit__", "_exit_gen")])
+async def test_a_store_commits_if_psycopg_removes_a_generator_of_transactions(
+    dsn, monkeypatch, caplog, method, generator
+):
+    steps = getattr(psycopg.Transaction, generator)
+    owner = next(each for each in psycopg.Transaction.__mro__ if generator in vars(each))
+
+    def take_steps(block, *args):
+        with block.connection.lock:
+            return block.connection.wait(steps(block, *args))
+
+    monkeypatch.setattr(psycopg.Transaction, method, take_steps)
+    monkeypatch.delattr(owner, generator)
+    model = PostgresModel(dsn)
+    store = model.store()
+    async with store.hold("people"), store.transaction("people", None, "0@people") as db:
+        await db.execute("INSERT INTO seen VALUES (0)")
+    assert model.rows() == [0]
     assert caplog.text.count("each statement of a handler needs a thread") == 1

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
-from contextlib import AbstractContextManager, suppress
+from collections.abc import Callable, Generator, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from inspect import isawaitable
 from math import ceil
-from typing import Any
+from typing import Any, TypeAlias
 
 import psycopg
 import trio
@@ -23,6 +23,9 @@ from trio_extreme.checkpoints.drivers import CANCEL_TIME, Result, Status
 from trio_extreme.checkpoints.jobs import Job, Start, start_in_thread
 from trio_extreme.checkpoints.postgres_errors import first_line
 from trio_extreme.errors import CheckpointError, InvalidArgument
+
+Steps: TypeAlias = Generator[int, int, None]
+"""The steps of statements. They yield the events of `selectors` to wait for, and get those that happened."""
 
 # libpq separates settings with spaces only, so it takes all of `host=db;password=…` for the host.
 _PASSWORD_INSIDE = re.compile(r"[;,&?]\s*(password|pwd)\s*=", re.IGNORECASE)
@@ -151,8 +154,13 @@ class Connection(drivers.Connection):
     def begin(self) -> None:
         # Inside this block, psycopg refuses the connection's `commit` and `rollback`.
         block = self.driver.transaction()
-        try:
+        with self._beginning(block):
             block.__enter__()
+
+    @contextmanager
+    def _beginning(self, block: AbstractContextManager[object]) -> Iterator[None]:
+        try:
+            yield
         except psycopg.Error as error:
             # psycopg has counted the transaction all the same, and would refuse the next one.
             self.cut(f"a transaction could not begin: {first_line(error)}")
@@ -205,3 +213,34 @@ class Connection(drivers.Connection):
         block, self._block = self._block, None
         if block is not None:
             block.__exit__(None if error is None else type(error), error, None)
+
+    # --- these need the driver's lock, and use private generators of psycopg, which each store tests first
+
+    def steps_to_begin(self) -> Steps:
+        block: Any = psycopg.Transaction(self.driver)
+        with self._beginning(block):
+            yield from block._enter_gen()  # noqa: SLF001 - as above
+
+    def steps_to_change(self, sql: str, *parameters: object) -> Generator[int, int, int]:
+        """Run a statement as `execute` does, and return how many rows it has changed."""
+        yield from steps_of(self._cursor, sql, parameters)
+        return self._cursor.rowcount
+
+    @property
+    def can_commit_in_steps(self) -> bool:
+        """Whether `steps_to_begin` has begun a transaction, and nothing has failed or ended it."""
+        is_open = self.driver.pgconn.transaction_status == TransactionStatus.INTRANS
+        return is_open and isinstance(self._block, psycopg.Transaction)
+
+    def steps_to_commit(self) -> Steps:
+        block: Any = self._block
+        # If psycopg lacks this, the block remains for `roll_back`.
+        steps = block._exit_gen(None, None, None)  # noqa: SLF001 - as above
+        self._block = None
+        yield from steps
+
+
+def steps_of(cursor: Any, sql: Any, parameters: Any) -> Steps:
+    """Return the generator that both of psycopg's own cursors drive. It is private, so each store tests it."""
+    steps: Steps = cursor._execute_gen(sql, parameters)  # noqa: SLF001 - as above
+    return steps
