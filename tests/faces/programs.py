@@ -27,6 +27,8 @@ from trio_extreme.testing.threaded import serve_event_store
 
 def in_child(function):
     """Fork, call a function in the child, and let that exit as programs do."""
+    # Or the child would print again what the parent has buffered.
+    sys.stdout.flush()
     with warnings.catch_warnings():
         # From 3.12, Python warns about any fork of a process with threads.
         warnings.simplefilter("ignore", DeprecationWarning)
