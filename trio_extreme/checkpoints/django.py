@@ -6,6 +6,7 @@ from typing import Any
 
 from trio_extreme.checkpoints.loans import Loan
 from trio_extreme.checkpoints.postgres_store import PostgresStore, check_options
+from trio_extreme.model.extras import is_installed
 
 __all__ = ["DjangoCheckpoints"]
 
@@ -28,6 +29,8 @@ class DjangoCheckpoints(PostgresStore[Any]):
         try:
             from trio_extreme.checkpoints.django_connection import Database  # noqa: PLC0415 - it is optional
         except ImportError as error:
+            if is_installed("django"):
+                raise
             raise ImportError("DjangoCheckpoints needs the package Django: pip install django") from error
         check_options(schema, timeout)
         super().__init__(Database(using, timeout), schema)

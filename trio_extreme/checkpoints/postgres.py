@@ -11,6 +11,7 @@ from trio_extreme.checkpoints.postgres_session import PostgresSession
 from trio_extreme.checkpoints.postgres_store import PostgresStore, check_options
 from trio_extreme.checkpoints.postgres_tables import Memory
 from trio_extreme.checkpoints.sql import SqlTransaction, Statement, check_statement
+from trio_extreme.model.extras import is_installed
 
 _COUNT, _ROWS = attrgetter("rowcount"), methodcaller("fetchall")
 
@@ -80,6 +81,8 @@ class PostgresCheckpoints(PostgresStore[PostgresTransaction]):
         try:
             from trio_extreme.checkpoints.postgres_connection import Database  # noqa: PLC0415 - psycopg is optional
         except ImportError as error:
+            if is_installed("psycopg"):
+                raise
             msg = "PostgresCheckpoints needs the package psycopg: pip install 'trio-extreme[postgres]'"
             raise ImportError(msg) from error
         check_options(schema, timeout)

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from trio_extreme.checkpoints.loans import Loan
 from trio_extreme.checkpoints.postgres_store import PostgresStore, check_options
+from trio_extreme.model.extras import is_installed
 
 if TYPE_CHECKING:
     from sqlalchemy import Engine
@@ -32,6 +33,8 @@ class SqlAlchemyCheckpoints(PostgresStore[Any]):
         try:
             from trio_extreme.checkpoints.sqlalchemy_connection import Database  # noqa: PLC0415 - it is optional
         except ImportError as error:
+            if is_installed("sqlalchemy"):
+                raise
             raise ImportError("SqlAlchemyCheckpoints needs the package SQLAlchemy: pip install sqlalchemy") from error
         check_options(schema, timeout)
         super().__init__(Database(engine, timeout), schema)

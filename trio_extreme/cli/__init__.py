@@ -6,6 +6,8 @@ import sys
 from collections.abc import Sequence
 from typing import NoReturn
 
+from trio_extreme.model.extras import is_installed
+
 _EXTRA = ("click", "rich")
 
 
@@ -18,7 +20,7 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
         code = run_command_line(arguments)
     except ModuleNotFoundError as error:
         name = (error.name or "").partition(".")[0]
-        if name not in _EXTRA:
+        if name not in _EXTRA or is_installed(name):
             raise
         sys.stderr.write(
             f"Error: the command line needs {name}, which is not installed\nTry: python -m pip install click rich\n"

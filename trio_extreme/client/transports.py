@@ -11,10 +11,6 @@ def transport_for(settings: Settings) -> Transport:
     """Return the transport of the protocol that the settings name. Raises `ImportError` if it lacks its extra."""
     if not settings.grpc:
         return TcpTransport()
-    try:
-        from trio_extreme.grpc.transport import GrpcTransport  # noqa: PLC0415 - it needs an optional dependency
-    except ModuleNotFoundError as error:
-        if error.name != "hpack":
-            raise
-        raise ImportError("gRPC needs the package h2: pip install h2") from error
+    from trio_extreme.grpc.transport import GrpcTransport  # noqa: PLC0415 - it needs an optional dependency
+
     return GrpcTransport()

@@ -20,6 +20,7 @@ from trio_extreme.grpc import frames
 from trio_extreme.grpc.calls import CallCut, CallNotProcessed, ChannelLost, NoHttp2
 from trio_extreme.grpc.client_call import ClientCall
 from trio_extreme.grpc.frames import HEAD, MAX_31_BITS, MAX_PAYLOAD, NUMBER, BrokenRule, ErrorCode, frame
+from trio_extreme.model.extras import is_installed
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.transport import READ_SIZE, TCP_PORT_HINT
 from trio_extreme.wire.commands import Command
@@ -27,6 +28,8 @@ from trio_extreme.wire.commands import Command
 try:
     import hpack
 except ImportError as error:
+    if is_installed("hpack"):
+        raise
     raise ImportError("gRPC needs the package h2: pip install h2") from error
 
 BATCH_SIZE = 65_536

@@ -14,6 +14,7 @@ from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.body_checks import BodyCheck
 from trio_extreme.model.body_differences import Comparison
 from trio_extreme.model.decimals import Decimals
+from trio_extreme.model.extras import is_installed
 from trio_extreme.model.shapes import UNTYPED, Shape, shape_of
 from trio_extreme.model.unread_fields import Spellings, warn_of_fields_without_init
 from trio_extreme.model.unreadable import first_refusal
@@ -121,6 +122,8 @@ def _converter(argument: str, cls: type) -> Converter:
     try:
         import pydantic  # noqa: PLC0415 - see the module's docstring
     except ImportError as error:
+        if is_installed("pydantic"):
+            raise
         msg = f"{argument}: typed events such as {cls.__name__} need pydantic: pip install 'trio-extreme[pydantic]'"
         raise InvalidArgument(msg) from error
     if not is_dataclass(cls) and not issubclass(cls, pydantic.BaseModel):

@@ -1,8 +1,12 @@
 """OpenTelemetry traces and metrics. Needs the extra `otel`. docs/observability.md lists the spans and metrics."""
 
+from trio_extreme.model.extras import is_installed
+
 try:
     import opentelemetry.trace as _  # noqa: F401 - checked here for all modules of this package
 except ImportError as error:
+    if is_installed("opentelemetry.trace"):
+        raise
     msg = "trio_extreme.telemetry needs the package opentelemetry-api: pip install opentelemetry-api"
     raise ImportError(msg) from error
 
