@@ -199,14 +199,14 @@ def test_module_names_are_short():
 def test_nothing_is_configured_at_import():
     readers = {"environ", "getenv"}
     for path in library_sources():
-        for statement in ast.parse(path.read_text()).body:
+        for statement in ast.parse(path.read_text("utf-8")).body:
             if not isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
                 names = {node.attr for node in ast.walk(statement) if isinstance(node, ast.Attribute)}
                 assert not names & readers, f"{path} reads the environment when it is imported"
 
 
 def test_dependencies_have_no_upper_bounds():
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
     # Only contributors install these extras, so their bounds restrict no user.
     del project["optional-dependencies"]["test"], project["optional-dependencies"]["check"]
     extras = [requirement for extra in project["optional-dependencies"].values() for requirement in extra]

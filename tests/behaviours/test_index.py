@@ -20,11 +20,11 @@ def aslist(named):
 def exists(test):
     file, _, name = test.partition("::")
     path = TESTS / file
-    return path.is_file() and re.search(rf"^(async )?def {name}\(", path.read_text(), re.MULTILINE)
+    return path.is_file() and re.search(rf"^(async )?def {name}\(", path.read_text("utf-8"), re.MULTILINE)
 
 
 def test_every_behaviour_names_tests_that_exist():
-    index = tomllib.loads(Path(__file__).with_name("index.toml").read_text())
+    index = tomllib.loads(Path(__file__).with_name("index.toml").read_text("utf-8"))
     assert len(index) > 10
     assert missing(index) == []
 

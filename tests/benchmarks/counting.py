@@ -204,7 +204,7 @@ def budget(count: float) -> float:
 
 
 def _main() -> None:
-    sys.stdout.write(BUDGETS.read_text().partition("\n[")[0])
+    sys.stdout.write(BUDGETS.read_text("utf-8").partition("\n[")[0])
     for name, (run, events) in PATHS.items():
         cost = cost_of(calls_for(run, events, 3 * events), 2 * events)
         sys.stdout.write(f"\n[{name}]\npython = {budget(cost.python):.2f}\nc = {budget(cost.c):.2f}\n")

@@ -166,7 +166,7 @@ def measure(path):
 
 
 if __name__ == "__main__":
-    print(BUDGETS.read_text().partition("\n[")[0], end="")
+    print(BUDGETS.read_text("utf-8").partition("\n[")[0], end="")
     for path in PATHS:
         cost, _ = measure(path)
         print(f"\n[{path.__name__}]\npython = {budget(cost.python):.2f}\nc = {budget(cost.c):.2f}")

@@ -11,7 +11,7 @@ from tests.benchmarks.counting import BUDGETS, PATHS, budget, calls_for, cost_of
 
 pytestmark = pytest.mark.slow
 
-TABLE = tomllib.loads(BUDGETS.read_text())
+TABLE = tomllib.loads(BUDGETS.read_text("utf-8"))
 
 # Calls of C functions differ between interpreters.
 COUNTS_C = sys.implementation.name == "cpython" and sys.version_info[:2] == (3, 11)

@@ -9,7 +9,7 @@ from tests.benchmarks.grpc_counting import BUDGETS, PATHS, measure
 
 pytestmark = pytest.mark.slow
 
-TABLE = tomllib.loads(BUDGETS.read_text())
+TABLE = tomllib.loads(BUDGETS.read_text("utf-8"))
 # Calls of C functions differ between interpreters.
 COUNTS_C = sys.implementation.name == "cpython" and sys.version_info[:2] == (3, 11)
 

@@ -21,13 +21,13 @@ def run(work, side, seconds, **more):
 
 
 def test_the_committed_figures_come_from_one_run():
-    figures = json.loads((COMMITTED / report.NAMES[0]).read_text())
-    assert report.table(figures) in publish.PAGE.read_text()
-    assert (COMMITTED / report.NAMES[1]).read_text() == report.picture(figures)
+    figures = json.loads((COMMITTED / report.NAMES[0]).read_text("utf-8"))
+    assert report.table(figures) in publish.PAGE.read_text("utf-8")
+    assert (COMMITTED / report.NAMES[1]).read_text("utf-8") == report.picture(figures)
 
 
 def test_all_of_it_was_measured():
-    results = json.loads((COMMITTED / report.NAMES[0]).read_text())["results"]
+    results = json.loads((COMMITTED / report.NAMES[0]).read_text("utf-8"))["results"]
     assert not [result for result in results if "failed" in result]
     measured = {(result["work"], result["size"], result["side"]) for result in results}
     assert measured == {(work.name, SIZES[0], side) for work in WORKS if work.name in DOCUMENTED for side in work.sides}
@@ -92,6 +92,6 @@ def test_it_runs(tmp_path):
     options = ["--quick", "--sizes=256", "--sides=events", "--works", "live", "pings", "b1", f"--out={tmp_path}"]
     command = [sys.executable, "-m", "benchmarks.compare", *options]
     subprocess.run(command, cwd=ROOT, check=True, capture_output=True)
-    figures = json.loads((tmp_path / report.NAMES[0]).read_text())
+    figures = json.loads((tmp_path / report.NAMES[0]).read_text("utf-8"))
     assert [result["work"] for result in figures["results"]] == ["live", "pings", "b1"]
     assert not [result for result in figures["results"] if "failed" in result]

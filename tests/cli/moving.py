@@ -11,6 +11,7 @@ import trio
 from tests.cli.shell import TIMEOUT, run
 from tests.cli.test_listed_steps import steps_of, url_of, use
 from tests.copying.helpers import read
+from tests.support.systems import needs_sh, require
 from trio_extreme import ProjectionFaulted
 
 _RECORDER = """#!/bin/sh
@@ -37,7 +38,7 @@ class Move:
         settle(self.old)
         if self.way == "copy":
             return run("copy --cut-over", *self.urls, *options)
-        self._backup.write_text(run("export $all --url", self.urls[0]).out)
+        self._backup.write_text(run("export $all --url", self.urls[0]).out, "utf-8")
         return run("import --restore", self._backup, "--url", self.urls[1], *options)
 
     def mend(self, *options):
@@ -51,6 +52,7 @@ class Move:
 
     def follow(self, step):
         """Let `sh` run a listed line. It calls a script that records the command, which then runs in this process."""
+        require(needs_sh)
         recorder = self._folder / "trio-extreme"
         recorder.write_text(_RECORDER)
         recorder.chmod(0o700)

@@ -8,12 +8,11 @@ Descriptors belong to the whole process: a command in a thread must be silent wh
 
 import json
 import os
-import select
 import shlex
 import signal
 import subprocess
 import sys
-import termios
+import time
 from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
@@ -25,9 +24,17 @@ from unittest.mock import patch
 import pytest
 import trio
 
+from tests.support.systems import WINDOWS, needs_signals, needs_terminal, require
 from trio_extreme import ANY, NewEvent, open_connection
 from trio_extreme.cli import main
 from trio_extreme.embedded import open_node
+
+if WINDOWS:
+    from _winapi import PeekNamedPipe
+    from msvcrt import get_osfhandle
+else:
+    import termios
+    from select import select
 
 TIMEOUT = 20
 PROGRAM = (sys.executable, "-m", "trio_extreme")
@@ -130,12 +137,19 @@ def call_main(arguments, files):
     return ended.value.code
 
 
+def split(line):
+    """Split a line into words as a shell would. On Windows a backslash is part of a path, and escapes nothing."""
+    lexer = shlex.shlex(line, posix=True)
+    lexer.whitespace_split, lexer.commenters, lexer.escape = True, "", "" if WINDOWS else "\\"
+    return list(lexer)
+
+
 def run(line="", *more, stdin=b"", stdout=None):
     """Run a command to its end."""
     with TemporaryFile() as source, TemporaryFile() as out, TemporaryFile() as err:
         source.write(stdin.encode() if isinstance(stdin, str) else stdin)
         source.seek(0)
-        code = call_main([*shlex.split(line), *map(str, more)], [source, stdout or out, err])
+        code = call_main([*split(line), *map(str, more)], [source, stdout or out, err])
         out.seek(0)
         err.seek(0)
         return make_result(code, out.read(), err.read())
@@ -146,12 +160,27 @@ def open_pipe():
     return os.fdopen(reading, "rb", 0), os.fdopen(writing, "wb", 0)
 
 
+def wait_readable(file):
+    """Wait until a pipe or terminal has data or has ended. Return False after `TIMEOUT` seconds."""
+    if not WINDOWS:
+        return bool(select([file], [], [], TIMEOUT)[0])
+    # There, `select` only takes sockets.
+    deadline = time.monotonic() + TIMEOUT
+    with suppress(BrokenPipeError):
+        while not PeekNamedPipe(get_osfhandle(file.fileno()))[0]:
+            if time.monotonic() > deadline:
+                return False
+            time.sleep(0.005)
+    return True
+
+
 class Command(ExitStack):
     """A running command, behind pipes or a terminal. On a terminal, `stdout` and `stderr` are the same."""
 
     def __init__(self, *, terminal):
         super().__init__()
         if terminal:
+            require(needs_terminal)
             ours, theirs = (os.fdopen(descriptor, "r+b", 0) for descriptor in os.openpty())
             pairs = [(ours, theirs)] * 3
         else:
@@ -161,7 +190,7 @@ class Command(ExitStack):
         self._output = {self.stdout: b"", self.stderr: b""}
 
     def _read(self, file):
-        assert select.select([file], [], [], TIMEOUT)[0], self._output
+        assert wait_readable(file), self._output
         chunk = b""
         # A terminal reports its end as an error.
         with suppress(OSError):
@@ -194,7 +223,7 @@ class InThread(Command):
         self._code, self._send_signal = None, Future()
         self.enter_context(patch("trio.open_signal_receiver", self._open_signal_receiver))
         self.enter_context(patch("trio_extreme.cli.shared.running.SIGNALS", ()))
-        self._thread = Thread(target=self._run, args=[[*shlex.split(line), *map(str, more)]], daemon=True)
+        self._thread = Thread(target=self._run, args=[[*split(line), *map(str, more)]], daemon=True)
         self._thread.start()
         self.callback(lambda: self._thread.is_alive() and self.interrupt())
 
@@ -227,13 +256,14 @@ class Subprocess(Command):
     def __init__(self, line="", *more, terminal=False, program=PROGRAM):
         super().__init__(terminal=terminal)
         stdin, stdout, stderr = self._its_files
-        command = [*(ON_TERMINAL if terminal else program), *shlex.split(line), *more]
+        command = [*(ON_TERMINAL if terminal else program), *split(line), *more]
         self.process = self.enter_context(subprocess.Popen(command, stdin=stdin, stdout=stdout, stderr=stderr))
         self.callback(self.process.kill)
         for file in self._its_files:
             file.close()
 
     def interrupt(self, signum=signal.SIGINT):
+        require(needs_signals)
         self.process.send_signal(signum)
         return self.finish()
 

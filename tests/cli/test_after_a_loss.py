@@ -36,7 +36,7 @@ def backup(admin, server, tmp_path):
     server.append("order-1", *numbered(3))
     wait_for_links(server, "$ce-order", 3)
     file = tmp_path / "backup.jsonl"
-    file.write_text(admin("export $all").out)
+    file.write_text(admin("export $all").out, "utf-8")
     return file
 
 
@@ -45,7 +45,7 @@ def append(server, stream):
 
 
 def rewrite_without(backup, *keys):
-    lines = [json.loads(line) for line in backup.read_text().splitlines()]
+    lines = [json.loads(line) for line in backup.read_text("utf-8").splitlines()]
     kept = [line for line in lines if "position" not in keys or not line["stream"].startswith("$export")]
     backup.write_text("".join(json.dumps({k: v for k, v in line.items() if k not in keys}) + "\n" for line in kept))
 
@@ -70,7 +70,7 @@ def test_each_listener_that_is_ahead_of_the_backup_is_named(admin, server, backu
     assert [line["given"] for line in refused.json_lines(1)] == list(level)
     assert re.findall(f"checkpoint '(\\w+)' .*{AHEAD}", refused.err) == list(ahead)
     assert "4 checkpoints newer than the backup" in refused.err
-    assert json.loads(store.read_text()).items() >= ahead.items()
+    assert json.loads(store.read_text("utf-8")).items() >= ahead.items()
 
     accepted = admin(*command, "--partial")
     assert re.findall(f"checkpoint '(\\w+)' .*{AHEAD}", accepted.err) == list(ahead)
@@ -79,13 +79,13 @@ def test_each_listener_that_is_ahead_of_the_backup_is_named(admin, server, backu
     assert dict(accepted.values("given", "checkpoint")) == ends | level
 
     # Translated checkpoints are the target's, and may pass the backup's end there.
-    store.write_text(json.dumps(json.loads(store.read_text()) | {"one": "3@order-1"}))
+    store.write_text(json.dumps(json.loads(store.read_text("utf-8")) | {"one": "3@order-1"}))
     assert admin(*command).code == 0
 
 
 @pytest.mark.slow
 def test_a_checkpoint_at_the_end_of_the_log_is_not_newer(admin, server, other, backup):
-    head = json.loads(backup.read_text().splitlines()[-1])["backup"]["head"]
+    head = json.loads(backup.read_text("utf-8").splitlines()[-1])["backup"]["head"]
     admin("import --restore --url", other.admin_url, backup)
     result = admin("translate", backup, other.admin_url, f"{head}@$all")
     assert (result.code, result.err) == (0, "")
@@ -108,7 +108,7 @@ def test_format_1_does_not_know_where_a_deleted_stream_ended(admin, other, backu
 @pytest.mark.slow
 def test_translate_verifies_the_backup(admin, other, backup):
     admin("import --restore --url", other.admin_url, backup)
-    backup.write_text(backup.read_text()[:-10])
+    backup.write_text(backup.read_text("utf-8")[:-10])
     admin("translate", backup, other.admin_url, "1@order-1").assert_fails(1, "is cut off", "--partial")
     assert admin("translate --partial", backup, other.admin_url, "1@order-1").json()["checkpoint"] == "1@order-1"
 

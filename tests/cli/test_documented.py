@@ -14,7 +14,7 @@ BLOCK = re.compile(r"^```sh\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 
 def commands_of(page):
     """Yield the words of each line that runs a command on a server, with the words of the shell."""
-    for line in "".join(BLOCK.findall((ROOT / page).read_text())).splitlines():
+    for line in "".join(BLOCK.findall((ROOT / page).read_text("utf-8"))).splitlines():
         lexer = shlex.shlex(line, posix=True, punctuation_chars=True)
         lexer.whitespace_split = True
         words = list(lexer)
@@ -36,7 +36,7 @@ def test_the_commands_of_a_page_work(admin, server, page, tmp_path, monkeypatch)
             arguments[arguments.index("--url") + 1] = server.admin_url
         for sign in {"<", ">"} & set(arguments):
             *arguments, _, file = arguments
-            stdin = Path(file).read_text() if sign == "<" else stdin
+            stdin = Path(file).read_text("utf-8") if sign == "<" else stdin
         if arguments[0] == "watch":
             with InThread(*arguments) as command:
                 command.wait_for("caught up")
@@ -45,4 +45,4 @@ def test_the_commands_of_a_page_work(admin, server, page, tmp_path, monkeypatch)
             result = admin(*arguments, stdin=stdin)
         assert result.code == (130 if arguments[0] == "watch" else 0), (words, result.err)
         if ">" in words:
-            Path(file).write_text(result.out)
+            Path(file).write_text(result.out, "utf-8")

@@ -12,6 +12,7 @@ import trio
 import trustme
 
 from tests.cli.shell import PROGRAM, TIMEOUT, run
+from tests.support.systems import needs_sh, require
 from trio_extreme import ALL, START, Filter, NakAction, NewEvent, PersistentSettings, open_admin, open_connection
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.cli.shared.target import Target, connect
@@ -52,6 +53,7 @@ def steps_of(result):
 
 def follow(steps):
     """Run the steps in a shell, and return what they said."""
+    require(needs_sh)
     with TemporaryDirectory() as folder:
         # A function of `sh` cannot have this name.
         program = Path(folder, "trio-extreme")
@@ -86,7 +88,7 @@ def move(way, old, new, tmp_path, monkeypatch):
         if way == "copy":
             return run("copy --cut-over", source, target)
         backup = tmp_path / "my backup.jsonl"
-        backup.write_text(run("export $all --url", source).out)
+        backup.write_text(run("export $all --url", source).out, "utf-8")
         return run("import --restore", backup, "--url", target)
 
     return move

@@ -12,6 +12,7 @@ import pytest
 import trio
 
 from tests.cli.shell import PROGRAM, InThread, Subprocess, run, run_on_terminal
+from tests.support.systems import needs_sh, needs_signals
 from trio_extreme import Connection, NewEvent, __version__, errors
 from trio_extreme.cli.root import commands
 from trio_extreme.cli.shared.errors import CommandFailed
@@ -301,6 +302,7 @@ run(stubborn)
 """
 
 
+@needs_signals
 def test_a_second_signal_kills():
     assert python(TWO_SIGNALS).code == -signal.SIGINT
 
@@ -334,6 +336,7 @@ def test_a_closed_pipe_ends_reading_quietly(server):
         assert command.finish() == (0, "", "")
 
 
+@pytest.mark.skipif(not Path("/dev/full").exists(), reason="only Linux has /dev/full")
 def test_a_full_disk_is_reported(cli, server):
     server.append("people", NewEvent("born"))
     with Path("/dev/full").open("wb") as full:
@@ -341,6 +344,7 @@ def test_a_full_disk_is_reported(cli, server):
 
 
 @pytest.mark.parametrize(("redirection", "name"), [(">&-", "output"), ("<&-", "input")])
+@needs_sh
 def test_a_closed_descriptor_is_reported(server, redirection, name):
     """Otherwise a socket would get its number."""
     with Subprocess("append people", program=["sh", "-c", f'exec "$@" {redirection}', "sh", *PROGRAM]) as command:

@@ -11,6 +11,7 @@ import time
 
 import pytest
 
+from tests.support.systems import needs_resource
 from trio_extreme import InvalidArgument, Settings, StreamMetadata
 
 ID = "6a1f3b52-32a5-4f0c-8d6b-4bb0cf6a7a11"
@@ -132,6 +133,7 @@ def test_spaces_in_a_connection_string_or_in_metadata_take_no_time():
 @pytest.mark.long
 @pytest.mark.usefixtures("server")
 @pytest.mark.parametrize("element", [b"12,", b"[],"])
+@needs_resource
 def test_a_line_of_100_megabytes_is_refused_in_1_gigabyte_of_memory(element):
     text = b'{"type": "a", "data": [' + element * 33_000_000 + b"0]}\n"
     limit = "import resource; resource.setrlimit(resource.RLIMIT_DATA, (10**9, 10**9))"

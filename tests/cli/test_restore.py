@@ -124,7 +124,7 @@ def test_groups_users_and_checkpoints_come_from_the_backup(admin, server, other,
     admin("user create former --password-stdin", stdin="sesame")
     admin("user disable former")
     backup, store = tmp_path / "backup.jsonl", tmp_path / "checkpoints.json"
-    backup.write_text(admin("export $all").out)
+    backup.write_text(admin("export $all").out, "utf-8")
     result = admin("import --restore --url", other.admin_url, backup)
     assert "user create former" in result.err
     assert "user disable former" in result.err

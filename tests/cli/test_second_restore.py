@@ -56,7 +56,7 @@ def test_a_second_restore_translates_the_checkpoint_of_the_backup(admin, server,
     server.call(lambda conn: conn.update_metadata("ticks", max_count=1))
     server.append("orders", *numbered(40))
     store_text(store(where), in_log(admin, server.admin_url, 35))
-    backup.write_text(admin("export $all").out)
+    backup.write_text(admin("export $all").out, "utf-8")
 
     def translate(url):
         return admin("translate", backup, url, f"--{kind}", where, "totals")
@@ -67,14 +67,14 @@ def test_a_second_restore_translates_the_checkpoint_of_the_backup(admin, server,
     # The listener goes on there. A backup of that server has its log, and the first backup does not.
     store_text(store(where), in_log(admin, url, 37))
     translate(restore()[1]).assert_fails(1, "checkpoint 'totals'", "has gone on since", "1 checkpoint not translated")
-    backup.write_text(admin("export $all --url", url).out)
+    backup.write_text(admin("export $all --url", url).out, "utf-8")
     _, url = restore()
     assert translate(url).json()["checkpoint"] == in_log(admin, url, 37)
 
 
 def test_a_listener_that_was_ahead_and_is_rebuilt_is_not_taken_for_the_backups(admin, server, backup, restore):
     server.append("orders", *numbered(20))
-    backup.write_text(admin("export $all").out)
+    backup.write_text(admin("export $all").out, "utf-8")
     server.append("orders", *numbered(1))
     file = backup.with_name("store.json")
     file.write_text(json.dumps({"totals": in_log(admin, server.admin_url, 20)}))
@@ -93,7 +93,7 @@ def test_every_run_names_lost_input_and_a_listener_of_an_emitted_stream(admin, s
         server.append(stream, NewEvent.json("Placed", {"n": 1}))
     wait_for_links(server, "invoices", 2)
     server.delete("order-1", hard=False)
-    backup.write_text(admin("export $all").out)
+    backup.write_text(admin("export $all").out, "utf-8")
     new, url = restore(projections=True)
     again = admin("import --restore --url", url, backup)
     assert "projection 'revenue' reads stream 'order-1'" in again.err

@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives import serialization
 
 from tests.cli.shell import InThread, Subprocess, run
 from tests.embedded.securing import make_tls_contexts, write_files
+from tests.support.systems import needs_signals
 from trio_extreme.embedded.versions import ALL_VERSIONS
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import encode_frame
@@ -144,6 +145,7 @@ def test_sigterm_disconnects_clients_even_if_the_output_is_closed():
 
 
 @pytest.mark.slow
+@needs_signals
 def test_events_in_a_file_survive_a_kill(tmp_path):
     file = str(tmp_path / "node.db")
     with Subprocess("serve --port 0 --persist", file) as command:

@@ -8,6 +8,7 @@ from unittest.mock import ANY
 import pytest
 
 from tests.cli.shell import InThread, Subprocess, numbered
+from tests.support.systems import needs_signals
 from trio_extreme import NewEvent
 
 
@@ -178,6 +179,7 @@ def test_ctrl_c_ends_watching_at_once(server, offline):
 
 
 @pytest.mark.slow
+@needs_signals
 def test_ctrl_c_ends_watching_while_the_output_is_full(server):
     server.append("people", *[NewEvent("x", b"x" * 1000)] * 500)
     with Subprocess("watch people --from start --raw") as command:

@@ -13,6 +13,7 @@ import pytest
 
 from tests.cli.shell import InThread, numbered, run
 from tests.copying.helpers import shown
+from tests.support.systems import needs_resource, require
 from trio_extreme import Acl, Connection, NewEvent, Position
 from trio_extreme.cli.moving.backup_format import Sealer
 
@@ -302,6 +303,7 @@ def test_verifying_ten_times_the_lines_takes_no_more_memory(tmp_path, monkeypatc
 
 
 def run_limited(resource, most, *arguments, stdin):
+    require(needs_resource)
     limit = f"import resource; resource.setrlimit(resource.{resource}, ({most}, {most}))"
     command = [sys.executable, "-B", "-c", f"{limit}; from trio_extreme.cli import main; main()", *arguments]
     return subprocess.run(command, input=stdin, capture_output=True, check=False)

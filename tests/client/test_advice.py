@@ -190,7 +190,7 @@ def demanding(tmp_path, monkeypatch):
 
 
 async def test_the_manuals_url_presents_a_client_certificate(demanding):
-    (url,) = re.findall(r"^esdb://.*userCertFile.*$", MANUAL.read_text(), re.MULTILINE)
+    (url,) = re.findall(r"^esdb://.*userCertFile.*$", MANUAL.read_text("utf-8"), re.MULTILINE)
     without = url.partition("&")[0]
     async with open_node(port=None, version="26.1", http_tls=demanding) as node:
         for each in (url, f"{without}&userCertFile=billing.pem"):

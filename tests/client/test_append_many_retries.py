@@ -19,7 +19,9 @@ from trio_extreme.messages import Command
 pytestmark = [pytest.mark.usefixtures("autojump_clock"), pytest.mark.parametrize("version", ["23.10", "26.1"])]
 
 PAGE = Path(__file__).parents[2] / "docs" / "bulk-loads.md"
-(LOOP,) = [block for block in re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL) if "while" in block]
+(LOOP,) = [
+    block for block in re.findall(r"```python\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL) if "while" in block
+]
 
 
 @asynccontextmanager

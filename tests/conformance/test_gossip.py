@@ -14,7 +14,7 @@ from tests.embedded.web.visiting import document, get
 def recorded(moment, version="4.1.1"):
     if version != "4.1.1":
         moment = moment.replace("master", "leader")
-    return json.loads((FOLDER / "gossip" / f"{version}-{moment}.json").read_text())
+    return json.loads((FOLDER / "gossip" / f"{version}-{moment}.json").read_text("utf-8"))
 
 
 def summary(document):

@@ -313,4 +313,4 @@ def message_fields():
 
 
 if __name__ == "__main__":
-    PAGE.write_text(reference())
+    PAGE.write_text(reference(), "utf-8")

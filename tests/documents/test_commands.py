@@ -54,7 +54,7 @@ class Row(NamedTuple):
 
 
 def rows():
-    for line in PAGE.read_text().splitlines():
+    for line in PAGE.read_text("utf-8").splitlines():
         code, *cells = [cell.strip() for cell in line.strip("| ").split("|")]
         if re.fullmatch("0x[0-9A-F]{2}", code) and len(cells) == len(Row._fields) - 1:
             yield Row(int(code, 16), *cells)

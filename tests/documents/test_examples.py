@@ -37,14 +37,14 @@ pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[2]
 PAGES = [*ROOT.glob("*.md"), *sorted((ROOT / "docs").glob("*.md"))]
 BLOCK = re.compile(r"^```(python|text|toml)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
-TEMPLATE = BLOCK.search((ROOT / "docs" / "index.md").read_text())[2]
+TEMPLATE = BLOCK.search((ROOT / "docs" / "index.md").read_text("utf-8"))[2]
 PLACEHOLDER = "await conn.ping()  # the example goes here"
 MINUTE = 60
 
 
 def examples_of(page):
     """Yield the blocks of a page with their kinds, and the names under which the text before them has them saved."""
-    text, end, before = page.read_text(), 0, None
+    text, end, before = page.read_text("utf-8"), 0, None
     for number, block in enumerate(BLOCK.finditer(text)):
         names = re.findall(r"`(\w+\.py)`", text[end : block.start()].rpartition("\n\n")[0].rpartition("\n\n")[2])
         kind, source = block.groups()
@@ -129,7 +129,7 @@ def test_the_programs_of_a_page_print_the_output_it_shows(page, folder, capsys, 
     monkeypatch.delitem(sys.modules, "opentelemetry.sdk.trace.export", raising=False)
     for kind, source, name in examples_of(page):
         if kind == "python":
-            (folder / name).write_text(source)
+            (folder / name).write_text(source, "utf-8")
             capsys.readouterr()
             runpy.run_path(name, run_name="__main__")
         elif kind == "text":
@@ -139,12 +139,16 @@ def test_the_programs_of_a_page_print_the_output_it_shows(page, folder, capsys, 
 @pytest.mark.parametrize(
     "page",
     # test_web_services.py runs those of asyncio.md, which need PostgreSQL or pytest-asyncio.
-    [page for page in PAGES if "\ndef test_" in page.read_text().replace("async ", "") and page.stem != "asyncio"],
+    [
+        page
+        for page in PAGES
+        if "\ndef test_" in page.read_text("utf-8").replace("async ", "") and page.stem != "asyncio"
+    ],
     ids=lambda page: page.stem,
 )
 def test_the_tests_of_a_page_pass(page, folder):
     for kind, source, name in examples_of(page):
-        (folder / ("pyproject.toml" if kind == "toml" else name)).write_text(source)
+        (folder / ("pyproject.toml" if kind == "toml" else name)).write_text(source, "utf-8")
     assert pytest.main(["-q", "-p", "no:cacheprovider", "-p", "no:xdist"]) == 0
 
 
@@ -178,7 +182,7 @@ def test_each_program_with_postgres_has_a_test_below():
 async def test_two_replicas_in_postgres_print_the_output_that_their_page_shows(dsn):
     page = ROOT / "docs" / "stores.md"
     program, first = with_postgres(page)
-    (second,) = re.findall(r"it prints `(.+?)`", page.read_text())
+    (second,) = re.findall(r"it prints `(.+?)`", page.read_text("utf-8"))
     async with open_node(version="22.10") as node, trio.open_nursery() as nursery:
         url = f"eventstore://admin:changeit@127.0.0.1:{node.port}"
         environment = os.environ | {"DATABASE_URL": dsn, "TRIO_EXTREME_URL": url, "PYTHONPATH": str(ROOT)}
@@ -197,7 +201,7 @@ async def test_two_replicas_in_postgres_print_the_output_that_their_page_shows(d
 @pytest.mark.postgres
 async def test_a_read_model_is_replaced_by_the_recipe_while_events_are_written(dsn):
     page = ROOT / "docs" / "replicas.md"
-    (program,), (clean_up,) = with_postgres(page), re.findall(r"```sql\n(.*?)```", page.read_text(), re.DOTALL)
+    (program,), (clean_up,) = with_postgres(page), re.findall(r"```sql\n(.*?)```", page.read_text("utf-8"), re.DOTALL)
     version_2 = {}
     exec(program.replace("trio.run(main)", ""), version_2)  # noqa: S102 - our own guide
 
@@ -236,7 +240,7 @@ async def test_a_read_model_is_replaced_by_the_recipe_while_events_are_written(d
 def command_lines():
     """Yield what comes after `trio-extreme` in the shell's examples."""
     for page in PAGES:
-        for block in re.findall(r"^```sh\n(.*?)^```$", page.read_text(), re.DOTALL | re.MULTILINE):
+        for block in re.findall(r"^```sh\n(.*?)^```$", page.read_text("utf-8"), re.DOTALL | re.MULTILINE):
             for line in re.findall(r"(?:^|[|] |/)trio-extreme (.+)$", block, re.MULTILINE):
                 yield re.split(r" [|&<>]", line)[0]
 

@@ -20,7 +20,7 @@ def names_on(page):
 
 
 def read_page(name):
-    return (ROOT / f"docs/{name}.md").read_text()
+    return (ROOT / f"docs/{name}.md").read_text("utf-8")
 
 
 @pytest.mark.parametrize(
@@ -56,42 +56,42 @@ def test_every_version_is_listed():
 
 
 def test_every_logger_is_listed():
-    sources = "".join(path.read_text() for path in Path(trio_extreme.__file__).parent.rglob("*.py"))
+    sources = "".join(path.read_text("utf-8") for path in Path(trio_extreme.__file__).parent.rglob("*.py"))
     loggers = set(re.findall(r'^logger = logging.getLogger\("(trio_extreme\.\w+)"\)$', sources, re.MULTILINE))
     assert set(re.findall(r"^\| `(trio_extreme\.\w+)` \|", read_page("observability"), re.MULTILINE)) == loggers
 
 
 def test_ci_finds_the_test_command_in_the_readme():
     marker = "<!-- the test command -->"
-    assert marker in (ROOT / ".ci/run").read_text()
-    (command,) = re.findall(rf"^{marker}\n```sh\n(.+)\n```$", (ROOT / "README.md").read_text(), re.MULTILINE)
+    assert marker in (ROOT / ".ci/run").read_text("utf-8")
+    (command,) = re.findall(rf"^{marker}\n```sh\n(.+)\n```$", (ROOT / "README.md").read_text("utf-8"), re.MULTILINE)
     assert command.startswith("python")
     assert command.endswith("-m pytest -n 2")
 
 
 @pytest.mark.parametrize("page", [*ROOT.glob("*.md"), *(ROOT / "docs").glob("*.md")], ids=lambda page: page.stem)
 def test_link_targets_exist(page):
-    for target, _, anchor in re.findall(r"\]\((?!https?:)([^)#]*)(#?)([^)]*)\)", page.read_text()):
+    for target, _, anchor in re.findall(r"\]\((?!https?:)([^)#]*)(#?)([^)]*)\)", page.read_text("utf-8")):
         linked = page.parent / target if target else page
         assert linked.exists(), target
         assert not anchor or anchor in anchors_of(linked), f"{target}#{anchor}"
 
 
 def anchors_of(page):
-    titles = re.findall(r"^#+ (.+)$", page.read_text(), re.MULTILINE)
+    titles = re.findall(r"^#+ (.+)$", page.read_text("utf-8"), re.MULTILINE)
     return {re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-") for title in titles}
 
 
 @pytest.mark.parametrize("page", ["CONTRIBUTING.md", "docs/architecture.md", "docs/versions.md", "docs/benchmarks.md"])
 def test_named_files_exist(page):
-    for name in re.findall(r"`((?:\w+/)+[\w.]*)`", (ROOT / page).read_text()):
+    for name in re.findall(r"`((?:\w+/)+[\w.]*)`", (ROOT / page).read_text("utf-8")):
         assert (ROOT / name).exists() or (ROOT / "trio_extreme" / name).exists(), name
 
 
 @pytest.mark.parametrize("page", [*ROOT.glob("*.md"), *(ROOT / "docs").glob("*.md")], ids=lambda page: page.stem)
 def test_a_page_is_plain_markdown(page):
     """A git host shows Sphinx's directives and roles as they are written."""
-    assert re.findall(r"^```\{.*|(?:^|\s)\{\w+\}`\w", page.read_text(), re.MULTILINE) == []
+    assert re.findall(r"^```\{.*|(?:^|\s)\{\w+\}`\w", page.read_text("utf-8"), re.MULTILINE) == []
 
 
 def test_the_index_links_to_every_page():

@@ -16,7 +16,7 @@ def text():
 @pytest.mark.slow
 def test_the_page_is_current(text):
     # Without the comparison in the assert, because pytest would print a very long difference.
-    is_current = PAGE.read_text() == text
+    is_current = PAGE.read_text("utf-8") == text
     assert is_current, "run `python -m tests.documents.reference`"
 
 

@@ -77,7 +77,7 @@ def test_a_command_that_ends_the_listener_is_still_answered(start):
 
 def run_the_manuals_tests(name, folder, variables, *options):
     (source,) = [source for _, source, saved_as in examples_of(ROOT / "docs" / "asyncio.md") if saved_as == name]
-    (folder / name).write_text(source)
+    (folder / name).write_text(source, "utf-8")
     with running(folder, variables, "pytest", "-p", "no:cacheprovider", *options, name) as tests:
         assert tests.process.wait(TIMEOUT) == 0, tests.log
     assert "2 passed" in tests.log

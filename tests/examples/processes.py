@@ -12,6 +12,8 @@ from tempfile import NamedTemporaryFile
 
 import httpx
 
+from tests.support.systems import needs_signals, require
+
 ROOT = Path(__file__).parents[2]
 TIMEOUT = 60
 
@@ -43,6 +45,7 @@ class Program:
 @contextmanager
 def running(folder, variables, *arguments, **options):
     """Run `python -m`, or uWSGI, in a folder. At the end, the process is killed with its workers."""
+    require(needs_signals)
     environment = os.environ | variables | {"PYTHONPATH": str(ROOT)}
     command = [sys.executable, "-m", *arguments]
     if arguments[0] == "uwsgi":

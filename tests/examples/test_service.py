@@ -167,8 +167,8 @@ async def test_a_replica_stays_in_service_while_a_migration_holds_up_the_read_mo
 
 
 def test_the_health_check_is_the_recipe_of_the_manual():
-    (recipe,) = re.findall(r"is_ready = .*", (ROOT / "docs/replicas.md").read_text())
-    assert recipe in (ROOT / "examples/service/web.py").read_text()
+    (recipe,) = re.findall(r"is_ready = .*", (ROOT / "docs/replicas.md").read_text("utf-8"))
+    assert recipe in (ROOT / "examples/service/web.py").read_text("utf-8")
 
 
 @pytest.mark.parametrize("version", ["4.1.1", "26.1"])

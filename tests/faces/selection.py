@@ -9,7 +9,7 @@ import pytest
 from tests.faces.lockstep import THREADS
 
 TESTS = Path(__file__).parents[1]
-LISTED = tomllib.loads(Path(__file__).with_name("selection.toml").read_text())
+LISTED = tomllib.loads(Path(__file__).with_name("selection.toml").read_text("utf-8"))
 LEFT_OUT = {
     face: {test for section in ("both", face) for tests in LISTED[f"not-{section}"].values() for test in tests}
     for face in ("aio", "blocking")

@@ -177,4 +177,4 @@ class Stub(ast.NodeTransformer):
 
 if __name__ == "__main__":
     for each in FACES:
-        path_of(each).write_text(Stub(each).text())
+        path_of(each).write_text(Stub(each).text(), "utf-8")

@@ -11,6 +11,7 @@ import pytest
 
 from tests.faces.using import BLOCKING, PATIENCE, handled_by, in_thread, store_for, wait_until, write
 from tests.support.helpers import assert_nothing_left, new_events
+from tests.support.systems import needs_signals, require
 from trio_extreme import STOP, ConnectionClosed, InvalidArgument, ListenerState, MemoryCheckpoints, blocking
 
 
@@ -24,6 +25,7 @@ def conn(settings):
 
 @contextmanager
 def handling(handler):
+    require(needs_signals)
     before = signal.signal(signal.SIGUSR1, lambda *_: handler())
     try:
         yield

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.faces.using import rest_of_group, write
+from tests.support.systems import needs_fork, needs_proc, needs_signals
 
 pytestmark = pytest.mark.slow
 
@@ -58,28 +59,33 @@ def run(settings):
 
 
 @pytest.mark.parametrize("version", ["4.1.1", "26.1"])
+@needs_fork
 def test_a_child_gets_its_own_connection_and_the_parent_keeps_its(run, settings):
     write(settings, 2, group=True)
     assert run("fork") == "[1, 2, 3, 3]"
     assert rest_of_group(settings) == ([0, 1, 2, 3], [])
 
 
+@needs_fork
 def test_a_fork_without_hooks_is_noticed(run):
     assert run("fork_without_hooks") == "1 0"
 
 
 @pytest.mark.parametrize("version", [pytest.param("4.1.1", marks=pytest.mark.long), "26.1"])
+@needs_fork
 def test_a_child_that_ends_after_its_block_has_sent_its_ack(run, settings):
     write(settings, 6, group=True)
     assert run("ack_in_children") == ""
     assert len(rest_of_group(settings)[0]) == 2
 
 
+@needs_fork
 def test_a_child_under_asyncio_gets_its_own_connection(run):
     assert run("fork_asyncio") == "1"
 
 
 @pytest.mark.long
+@needs_fork
 def test_a_fork_in_the_middle_of_calls(run):
     assert run("fork_while_busy") == "2"
 
@@ -103,6 +109,7 @@ def test_only_opening_fails_if_python_starts_no_more_threads(run):
     assert run("exit_without_new_threads").splitlines() == ["0", closed, closed, refused, refused, closed]
 
 
+@needs_proc
 def test_a_crash_of_trios_loop_ends_the_handler_and_closes_the_sockets(run):
     assert run("crash_of_the_loop") == "TrioInternalError set() 0"
 
@@ -112,12 +119,14 @@ def test_conflicts_and_time_limits_under_freezegun(run):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@needs_signals
 def test_ctrl_c_loses_no_event_of_a_subscription(run, settings, seed):
     write(settings, 4000)
     assert run("ctrl_c_while_following", seed, 4000) == ""
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@needs_signals
 def test_ctrl_c_at_random_moments(run, settings, seed):
     write(settings, 90, group=True, message_timeout=600.0, max_retry_count=100_000)
     finished = json.loads(run("ctrl_c", seed, 90))

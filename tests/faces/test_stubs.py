@@ -44,12 +44,12 @@ def parameters_in(node):
 @pytest.mark.slow
 @pytest.mark.parametrize("name", FACES)
 def test_the_stub_is_current(name):
-    assert path_of(name).read_text() == Stub(name).text(), "run python -m tests.faces.stubs"
+    assert path_of(name).read_text("utf-8") == Stub(name).text(), "run python -m tests.faces.stubs"
 
 
 @pytest.mark.parametrize("name", FACES)
 def test_the_stub_has_the_names_and_signatures_of_the_face(name):
-    face, stub = import_module(f"trio_extreme.{name}"), ast.parse(path_of(name).read_text()).body
+    face, stub = import_module(f"trio_extreme.{name}"), ast.parse(path_of(name).read_text("utf-8")).body
     classes = {each.name: each for each in stub if isinstance(each, ast.ClassDef)}
     imported = {alias.asname for each in stub for alias in getattr(each, "names", [])}
     assert set(face.__all__) <= {getattr(each, "name", None) for each in stub} | imported

@@ -21,7 +21,7 @@ TIMEOUT = 60
 
 def blocks_of(page, language):
     """Return the code blocks of a page of the manual."""
-    return re.findall(rf"```{language}\n(.*?)```", (ROOT / "docs" / f"{page}.md").read_text(), re.DOTALL)
+    return re.findall(rf"```{language}\n(.*?)```", (ROOT / "docs" / f"{page}.md").read_text("utf-8"), re.DOTALL)
 
 
 @cache

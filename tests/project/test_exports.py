@@ -54,7 +54,7 @@ def client_statements():
         statement
         for path in SOURCES.rglob("*.py")
         if path.relative_to(SOURCES).parts[0] not in {"embedded", "cli", "testing", "__init__.py"}
-        for statement in ast.parse(path.read_text()).body
+        for statement in ast.parse(path.read_text("utf-8")).body
     ]
 
 

@@ -115,7 +115,9 @@ def imports(source):
 def package():
     """The imports of each module, by its dotted name inside the package."""
     paths = {path.relative_to(SOURCES).with_suffix("").parts: path for path in SOURCES.rglob("*.py")}
-    found = {".".join(p for p in parts if p != "__init__"): imports(path.read_text()) for parts, path in paths.items()}
+    found = {
+        ".".join(p for p in parts if p != "__init__"): imports(path.read_text("utf-8")) for parts, path in paths.items()
+    }
     assert all(found[module] for module in PURE_MODULES)
     return found
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import trio_extreme
 from trio_extreme.cli import main
 
-PROJECT = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())["project"]
+PROJECT = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text("utf-8"))["project"]
 
 
 def test_the_version_is_the_same_everywhere():

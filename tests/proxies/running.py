@@ -13,7 +13,7 @@ import pytest
 import trio
 
 ROOT = Path(__file__).parents[2]
-GUIDE = (ROOT / "docs" / "proxies.md").read_text()
+GUIDE = (ROOT / "docs" / "proxies.md").read_text("utf-8")
 NGINX, HAPROXY, TRAEFIK = re.findall(r"^```(?:nginx|none|yaml)\n(.*?)^```$", GUIDE, re.DOTALL | re.MULTILINE)
 PATIENCE = 30
 

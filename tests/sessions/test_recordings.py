@@ -22,7 +22,7 @@ class Recorded(NamedTuple):
 @cache
 def conversation(path, direction):
     """Return the frames of one direction. Frames above 20,000 bytes were not recorded."""
-    lines = [json.loads(line) for line in path.read_text().splitlines()]
+    lines = [json.loads(line) for line in path.read_text("utf-8").splitlines()]
     said = [line for line in lines if line.get("dir") == direction and "frame" in line]
     return tuple(Recorded(bytes.fromhex(line["frame"]), line) for line in said)
 

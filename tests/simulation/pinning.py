@@ -35,7 +35,7 @@ def pin(jobs: int) -> bool:
     if None in (*found.values(), *covering.values()):
         return False
     table = "".join(f'    "{bug}": {seed},\n' for bug, seed in found.items())
-    text = re.sub(r"FOUND_BY = \{[^}]*", f"FOUND_BY = {{\n{table}", _SEEDS.read_text())
+    text = re.sub(r"FOUND_BY = \{[^}]*", f"FOUND_BY = {{\n{table}", _SEEDS.read_text("utf-8"))
     _SEEDS.write_text(re.sub(r"COVERING_DAYS = .*", f"COVERING_DAYS = {json.dumps(covering)}", text))
     return True
 

@@ -17,10 +17,12 @@ from tempfile import TemporaryDirectory
 import psycopg
 import pytest
 
+from tests.support.systems import WINDOWS
+
 PASSWORD = "s3cret-of-the-tests"
 TIMEOUT = 60
 # PostgreSQL and PgBouncer refuse to run as root.
-AS_USER = {"user": 65534, "group": 65534, "extra_groups": []} if os.geteuid() == 0 else {}
+AS_USER = {"user": 65534, "group": 65534, "extra_groups": []} if not WINDOWS and os.geteuid() == 0 else {}
 
 
 def free_port():

@@ -49,7 +49,7 @@ class TestOverridden:
 
 def run(source, folder, *arguments):
     """Run pytest in another process, which prints at the end which of our packages it has imported."""
-    (folder / "test_orders.py").write_text(source)
+    (folder / "test_orders.py").write_text(source, "utf-8")
     program = (
         "import sys, pytest; status = pytest.main(sys.argv[1:]); "
         "print('imported', *sorted({'trio', 'google.protobuf', 'trio_extreme'} & sys.modules.keys())); sys.exit(status)"
@@ -61,7 +61,7 @@ def run(source, folder, *arguments):
 
 @pytest.mark.long
 def test_the_documented_tests_pass_in_another_project(tmp_path):
-    page = (Path(__file__).parents[2] / "docs" / "testing.md").read_text()
+    page = (Path(__file__).parents[2] / "docs" / "testing.md").read_text("utf-8")
     first, several, *_ = re.findall(r"```python\n(.+?)```", page, re.DOTALL)
     done = run(first + "\n\n" + several, tmp_path, "-o", "trio_mode=true")
     assert "3 passed" in done.stdout, done.stdout + done.stderr

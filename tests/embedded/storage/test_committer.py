@@ -1,4 +1,3 @@
-import resource
 from contextlib import contextmanager, nullcontext
 
 import pytest
@@ -7,6 +6,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from tests.embedded.raw_client import append, connect_raw, new_event, new_events, read_stream, subscribe
 from tests.embedded.storage.persisting import open_file
+from tests.support.systems import needs_resource
 from trio_extreme.embedded import StorageError, open_node, run_inline
 from trio_extreme.embedded.storage.sqlite_storage import SqliteStorage
 from trio_extreme.wire.commands import Command
@@ -36,6 +36,8 @@ class Disk:
 
 @contextmanager
 def no_file_may_grow():
+    import resource  # noqa: PLC0415 - Windows lacks it
+
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (0, before[1]))
     try:
@@ -199,7 +201,10 @@ async def test_a_node_that_restarts_gracefully_commits_and_answers(node, raw, di
 
 @pytest.mark.parametrize(
     ("fails", "sentence"),
-    [("insert", r"the disk of .*node\.db is full"), ("commit", r"node\.db cannot be used \(disk I/O error\)")],
+    [
+        ("insert", r"the disk of .*node\.db is full"),
+        pytest.param("commit", r"node\.db cannot be used \(disk I/O error\)", marks=needs_resource),
+    ],
 )
 async def test_a_write_that_fails_ends_the_node_and_answers_nothing(path, disk, fails, sentence, autojump_clock):
     with pytest.raises(StorageError, match=sentence) as caught:  # noqa: PT012 - of the block

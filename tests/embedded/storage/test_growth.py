@@ -16,6 +16,7 @@ import trio
 
 from tests.embedded.raw_client import new_event
 from tests.embedded.storage.persisting import flush, open_file, running_node
+from tests.support.systems import needs_proc
 from trio_extreme import NewEvent, Settings, StreamMetadata, open_connection
 from trio_extreme.embedded.storage.sqlite_storage import SqliteStorage
 from trio_extreme.embedded.versions import find_version
@@ -166,6 +167,7 @@ def memory(process):
 
 
 @pytest.mark.long
+@needs_proc
 def test_a_tenfold_file_slows_only_operations_on_the_whole_log(tmp_path, scale):
     nodes = [Node(tmp_path, scale * 20_000, scale * 200), Node(tmp_path, scale * 200_000, scale * 2_000)]
     for node in nodes * 50:
