@@ -1,7 +1,9 @@
-"""No extra is loaded before it is used. `nox -s extras` installs each alone."""
+"""No extra is loaded before it is used, and one that fails to load says why. `nox -s extras` installs each alone."""
 
 import subprocess
 import sys
+
+import pytest
 
 PACKAGES_OF_EXTRAS = {"click", "h2", "hpack", "opentelemetry", "psycopg", "pydantic", "quickjs", "rich"}
 
@@ -36,3 +38,48 @@ def test_the_code_for_copies_is_loaded_when_it_is_used():
     )
     ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert ran.stdout.split() == ["False", "True", "True", "False"]
+
+
+USES = {
+    "click": "from trio_extreme.cli import main; main(['--version'])",
+    "django": "from trio_extreme.checkpoints.django import DjangoCheckpoints; DjangoCheckpoints()",
+    "hpack": "import trio_extreme.grpc.transport",
+    "opentelemetry": "import trio_extreme.telemetry",
+    "psycopg": "from trio_extreme import PostgresCheckpoints; PostgresCheckpoints('')",
+    "pydantic": "import dataclasses, trio_extreme; trio_extreme.NewEvent.of(dataclasses.make_dataclass('Born', [])())",
+    "rich": "from trio_extreme.cli import main; main([])",
+    "sqlalchemy": "from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints; SqlAlchemyCheckpoints(None)",
+}
+
+
+def errors_of(program, folder):
+    """Run a program that fails, with the packages in a folder before all others. Return its standard error."""
+    command = [sys.executable, "-c", f"import sys; sys.path.insert(0, {str(folder)!r}); {program}"]
+    ran = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert ran.returncode != 0
+    return ran.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("package", USES)
+def test_a_missing_package_is_reported_with_its_remedy(package, tmp_path):
+    assert "pip install" in errors_of(f"sys.modules[{package!r}] = None; {USES[package]}", tmp_path).splitlines()[-1]
+
+
+@pytest.mark.parametrize(
+    "package", [pytest.param(each, marks=[] if each in ("psycopg", "rich") else pytest.mark.slow) for each in USES]
+)
+@pytest.mark.parametrize(
+    ("source", "cause"),
+    [
+        pytest.param("raise ImportError('DLL load failed')", "DLL load failed", marks=pytest.mark.slow),
+        ("from ._lost_part import everything", "_lost_part"),
+    ],
+    ids=["library", "module"],
+)
+def test_a_package_that_fails_to_import_is_not_reported_as_missing(package, source, cause, tmp_path):
+    (tmp_path / package).mkdir()
+    (tmp_path / package / "__init__.py").write_text(source)
+    errors = errors_of(USES[package], tmp_path)
+    assert cause in errors.splitlines()[-1]
+    assert "pip install" not in errors

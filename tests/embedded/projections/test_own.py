@@ -220,6 +220,13 @@ async def test_a_query_that_the_engine_cannot_interrupt_ends_its_process(admin, 
     assert (await admin.projection_state("good"))["n"] == 2
 
 
+async def test_an_engine_that_fails_to_import_says_why(admin, tmp_path, monkeypatch):
+    (tmp_path / "_quickjs.py").write_text("raise ImportError('DLL load failed')")
+    monkeypatch.setattr(engine, "find_engine", lambda: tmp_path)
+    with pytest.raises(ProjectionFaulted, match="installed, but cannot be imported: DLL load failed"):
+        await admin.create_projection("p", handling("s.n++"))
+
+
 @pytest.mark.long
 async def test_a_state_that_grows_too_large_faults_its_projection(admin, conn):
     await conn.append("a", [event() for _ in range(5)])

@@ -39,6 +39,13 @@ _LONGEST_REASON = 2000
 _FRAME = re.compile(r"<input>:(\d{1,9}):(\d{1,9})\)?\n(?!    at parse \(native\))")
 """The line and column of a frame in a stack trace. One above `JSON.parse` has a place in the JSON instead."""
 
+# In a session or group of its own, the process does not get the Ctrl-C that is meant for the node.
+_APART: dict[str, Any]
+if sys.platform == "win32":
+    _APART = {"creationflags": subprocess.CREATE_NEW_PROCESS_GROUP}
+else:
+    _APART = {"start_new_session": True}
+
 
 class Program(NamedTuple):
     """A query, with the number of its context. The context keeps the query's global variables."""
@@ -151,10 +158,10 @@ def _runtime_lines() -> int:
 
 def _start(folder: Path) -> subprocess.Popen[bytes]:
     arguments = json.dumps([str(folder), TIME_LIMIT, MEMORY_LIMIT, PATIENCE])
-    # Without `site` it starts faster. In its own session, it does not get the Ctrl-C that is meant for the node.
+    # Without `site` it starts faster.
     command = [sys.executable, "-I", "-S", str(Path(__file__).with_name("worker.py")), arguments]
     pipe = subprocess.PIPE
-    return subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=subprocess.DEVNULL, start_new_session=True)  # noqa: S603 - our own program
+    return subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=subprocess.DEVNULL, **_APART)  # noqa: S603 - our own program
 
 
 def _talk(process: subprocess.Popen[bytes], request: bytes) -> list[bytes]:

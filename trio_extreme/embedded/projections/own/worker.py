@@ -43,11 +43,14 @@ class Program:
         return error, self._order("report", "")
 
 
+def new_context() -> Any:
+    # The package `quickjs` only adds a pool of threads to this module, and takes three times as long to start.
+    return __import__("_quickjs").Context()
+
+
 def serve(folder: str, seconds: float, memory: int, patience: float) -> None:
     """Answer requests until stdin ends. `folder` holds the engine's module."""
     sys.path.append(folder)
-    # The package `quickjs` only adds a pool of threads to this module, and takes three times as long to start.
-    engine = __import__("_quickjs")
     runtime = json.loads(sys.stdin.buffer.readline())
     programs: dict[int, Program] = {}
     while head := sys.stdin.buffer.readline():
@@ -55,13 +58,16 @@ def serve(folder: str, seconds: float, memory: int, patience: float) -> None:
         argument = sys.stdin.buffer.readline().decode()
         # The engine cannot interrupt all of its own functions. This ends the process even if the node is gone.
         faulthandler.dump_traceback_later(patience, exit=True)
-        if order == "forget":
-            programs.pop(number, None)
-            error, results = None, "[]\n[]"
-        else:
-            if number not in programs:
-                programs[number] = Program(engine.Context(), runtime, seconds, memory)
-            error, results = programs[number].obey(query, order, argument)
+        error, results = None, "[]\n[]"
+        try:
+            if order == "forget":
+                programs.pop(number, None)
+            else:
+                if number not in programs:
+                    programs[number] = Program(new_context(), runtime, seconds, memory)
+                error, results = programs[number].obey(query, order, argument)
+        except ImportError as failure:
+            error = f"the JavaScript engine is installed, but cannot be imported: {failure}"
         faulthandler.cancel_dump_traceback_later()
         sys.stdout.buffer.write(f"{json.dumps(error)}\n{results}\n".encode())
         sys.stdout.buffer.flush()
