@@ -204,6 +204,9 @@ async def test_refusal_stands_if_no_attempt_was_executed(kind, answer, error, *,
     await lose(peer)
     refuse(second, await second.receive(kind.command), kind, NOT_READY)
     refuse(second, await second.receive(kind.command), kind, answer)
+    if kind.command == WRITE and kind.event_ids == () and error in {StreamDeleted, WrongExpectedVersion}:
+        # Without events, STREAM_EXISTS was sent in place of ANY, so this refusal leads to a second step.
+        refuse(second, await second.receive(kind.command), kind, answer)
     assert isinstance(await call.error(), error)
 
 
