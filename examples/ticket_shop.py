@@ -10,6 +10,7 @@ import logging
 import os
 import sqlite3
 import time
+from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -44,6 +45,11 @@ class Order:
 
     seat: str
     order: str
+
+    @property
+    def payment(self) -> str:
+        """The name of its payment, as a stream and at the bank."""
+        return f"payment-{self.seat}/{self.order}"
 
 
 @dataclass
@@ -84,9 +90,10 @@ class Registered:
 
 @dataclass
 class Erased:
-    """The customer has left, and the address is free."""
+    """The customer has left."""
 
     customer: str
+    address_stream: str
 
 
 @dataclass
@@ -123,6 +130,18 @@ def expire(order: str, seat: Order | None) -> list[Order]:
     return [Expired(seat.seat, order)] if isinstance(seat, Reserved) and seat.order == order else []
 
 
+def claim(new: Registered, key: KeyMade, customer: object, address: object, _: object) -> list[list[object]]:
+    """Register a customer whose name and address are free."""
+    if customer is not None or isinstance(address, Registered):
+        raise Refused("the name or the address is taken")
+    return [[new], [new], [key]]
+
+
+def erase(customer: object) -> list[Erased]:
+    """Let a customer leave."""
+    return [Erased(customer.customer, customer.address_stream)] if isinstance(customer, Registered) else []
+
+
 # --- the outside service
 
 
@@ -152,9 +171,9 @@ workflow = Handlers(types)
 @workflow.on(Reserved)
 async def charge(event: TypedEvent[Reserved]) -> None:
     """Ask the bank, and store its answer."""
-    seat, order = event.body.seat, event.body.order
-    answer = Paid if await charge_card(idempotency_key=order) else Declined
-    await payments.decide(f"payment-{order}", lambda _: [answer(seat, order)], cause=event, purpose="charge")
+    body = event.body
+    answer = Paid if await charge_card(idempotency_key=body.payment) else Declined
+    await payments.decide(body.payment, lambda _: [answer(body.seat, body.order)], cause=event, purpose="charge")
 
 
 @workflow.on(Paid)
@@ -166,55 +185,37 @@ async def confirm_seat(event: TypedEvent[Paid]) -> None:
 @workflow.on(TooLate)
 async def refund(event: TypedEvent[TooLate]) -> None:
     """Give the money back."""
-    await refund_card(idempotency_key=event.body.order)
+    await refund_card(idempotency_key=event.body.payment)
 
 
 # --- deadlines
 
-SETUP = "CREATE TABLE IF NOT EXISTS holds (id TEXT PRIMARY KEY, seat TEXT, until REAL)"
-holds = Handlers(types)
+SETUP = "CREATE TABLE IF NOT EXISTS orders (seat TEXT, id TEXT, status TEXT, until REAL, PRIMARY KEY (seat, id))"
+orders = Handlers(types)
 
 
-@holds.on(Reserved)
-async def add_hold(event: TypedEvent[Reserved], db: aio.SqliteTransaction) -> None:
-    """Note the deadline."""
-    await db.execute("INSERT INTO holds VALUES (?, ?, ?)", [event.body.order, event.body.seat, event.body.until])
+@orders.on(Reserved, Confirmed, Expired, TooLate)
+async def note_order(event: TypedEvent[Order], db: aio.SqliteTransaction) -> None:
+    """Keep the status of each order, and its deadline while it has one."""
+    row = [event.body.seat, event.body.order, event.type, getattr(event.body, "until", None)]
+    await db.execute("REPLACE INTO orders VALUES (?, ?, ?, ?)", row)
 
 
-@holds.on(Confirmed, Expired)
-async def drop_hold(event: TypedEvent[Order], db: aio.SqliteTransaction) -> None:
-    """Forget the deadline."""
-    await db.execute("DELETE FROM holds WHERE id = ?", [event.body.order])
-
-
-def overdue() -> list[tuple[str, str]]:
-    """Return the orders whose time is up, with their seats."""
+def query(sql: str, *parameters: object) -> list[Any]:
+    """Return rows of the read model."""
     with closing(sqlite3.connect("shop.db")) as db:
-        return db.execute("SELECT id, seat FROM holds WHERE until < ?", [time.time()]).fetchall()
+        return db.execute(sql, parameters).fetchall()
 
 
 async def expire_holds() -> None:
     """Send a command for each deadline that has passed, until the table shows its effect."""
     while True:
-        for order, seat in await asyncio.to_thread(overdue):
+        for seat, order in await asyncio.to_thread(query, "SELECT seat, id FROM orders WHERE until < ?", time.time()):
             try:
                 await seats.decide(f"seat-{seat}", partial(expire, order))
             except TrioExtremeError:
                 logger.exception("order %s has not expired yet", order)
         await asyncio.sleep(1)
-
-
-async def run() -> None:
-    """Run the listeners and the loop until it is cancelled or one of them fails."""
-    wanted, done = Filter.by_stream("seat-", "payment-", "customer-"), FileCheckpoints("shop.json")
-    listen = partial(aio.Listener, conn, ALL, filter=wanted, on_error=Retry(8, backoff=1))
-    table = listen(holds, name="holds", checkpoints=SqliteCheckpoints("shop.db", setup=SETUP))
-    steps = listen(workflow, name="steps", checkpoints=done, concurrency=8, key=lambda event: event.stream)
-    async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(steps.run())
-        tasks.create_task(table.run())
-        await table.reached(await conn.head())
-        await expire_holds()
 
 
 # --- customers
@@ -224,19 +225,10 @@ SECRET = os.environ.get("SHOP_SECRET", "only for this example").encode()
 
 async def register(name: str, email: str, request: str) -> None:
     """Add a customer, unless another one has the address."""
-    address_stream = f"address-{hmac.new(SECRET, email.casefold().encode(), 'sha256').hexdigest()}"
-    key = Fernet.generate_key()
-    registered = Registered(name, Fernet(key).encrypt(email.encode()).decode(), address_stream)
-
-    def claim(customer: object, address: object, _: object) -> list[list[object]]:
-        if customer is not None or isinstance(address, Registered):
-            raise Refused("the name or the address is taken")
-        return [[registered], [registered], [KeyMade(key.decode())]]
-
-    others = [(addresses, address_stream), (keys, f"key-{name}")]
-    result, *_ = await customers.decide_with(f"customer-{name}", others, claim, id=f"{name}/{request}")
-    if result.events[0].address_stream != address_stream:
-        raise Refused("the request's id was used for another address")
+    address, key = f"address-{hmac.digest(SECRET, email.casefold().encode(), 'sha256').hex()}", Fernet.generate_key()
+    new = Registered(name, Fernet(key).encrypt(email.encode()).decode(), address)
+    others, decide = [(addresses, address), (keys, f"key-{name}")], partial(claim, new, KeyMade(key.decode()))
+    await customers.decide_with(f"customer-{name}", others, decide, id=f"{name}/{address}/{request}")
 
 
 async def email_of(name: str) -> str | None:
@@ -248,19 +240,31 @@ async def email_of(name: str) -> str | None:
     return None
 
 
-async def erase(name: str) -> None:
-    """Free a customer's address. The workflow deletes the key."""
-    customer, _ = await customers.load(f"customer-{name}")
-    if isinstance(customer, Registered):
-        others, erased = [(addresses, customer.address_stream)], [Erased(name)]
-        await customers.decide_with(f"customer-{name}", others, lambda *_: [erased, erased], id=f"erase-{name}")
-
-
 @workflow.on(Erased)
-async def delete_key(event: TypedEvent[Erased]) -> None:
-    """Make the customer's data unreadable."""
+async def forget(event: TypedEvent[Erased]) -> None:
+    """Free the customer's address, and make their data unreadable."""
+    await addresses.decide(event.body.address_stream, lambda _: [event.body], cause=event, purpose="free")
     with suppress(StreamDeleted):
         await conn.delete_stream(f"key-{event.body.customer}", expected=ANY, hard=True)
+
+
+# --- running it
+
+wanted = Filter.by_stream("seat-", "payment-", "customer-")
+listen = partial(aio.Listener, conn, ALL, filter=wanted, on_error=Retry(8, backoff=1))
+table = listen(orders, name="orders", checkpoints=SqliteCheckpoints("shop.db", setup=SETUP))
+steps = listen(workflow, name="steps", checkpoints=FileCheckpoints("shop.json"), concurrency=8, key=lambda e: e.stream)
+
+
+async def run(serve: Callable[[], Awaitable[object]]) -> None:
+    """Run the listeners and the loop beside `serve`, until that returns or one of them fails."""
+    async with conn, asyncio.TaskGroup() as tasks:
+        running = [tasks.create_task(steps.run()), tasks.create_task(table.run())]
+        await table.reached(await conn.head())
+        running.append(tasks.create_task(expire_holds()))
+        await serve()
+        for task in running:
+            task.cancel()
 
 
 # --- a day in the shop
@@ -274,20 +278,17 @@ async def buy(seat: str, order: str, seconds: float) -> str:
     return type(state).__name__
 
 
-async def main() -> None:
+async def serve_a_day() -> None:
     """Two customers want one address. Ana buys a seat, and a second one with a card that is declined."""
-    async with conn, asyncio.TaskGroup() as tasks:
-        running = tasks.create_task(run())
-        for name, email in ("ana", "ana@example.org"), ("eve", "Ana@example.org"):
-            try:
-                await register(name, email, request=f"register-{name}")
-            except Refused as refusal:
-                print(f"{name}: {refusal}")
-        user.set("ana")
-        print("ana:", await email_of("ana"), await buy("1", "order-1", 600), flush=True)
-        print("ana's second card:", await buy("2", "order-2-declined", 0.5))
-        running.cancel()
+    for name, email in ("ana", "ana@example.org"), ("eve", "Ana@example.org"):
+        try:
+            await register(name, email, request=f"register-{name}")
+        except Refused as refusal:
+            print(f"{name}: {refusal}")
+    user.set("ana")
+    print("ana:", await email_of("ana"), await buy("1", "order-1", 600), flush=True)
+    print("ana's second card:", await buy("2", "order-2-declined", 0.5))
 
 
 if __name__ == "__main__":
-    asyncio.run(main())
+    asyncio.run(run(serve_a_day))

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import runpy
 import subprocess
 import sys
@@ -10,11 +11,12 @@ from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
+import httpx
 import pytest
 
 from tests.faces.conftest import server
 from tests.faces.using import AIO, PATIENCE
-from trio_extreme import StreamDeleted, blocking
+from trio_extreme import NewEvent, StreamDeleted, blocking
 
 __all__ = ["server"]
 
@@ -50,7 +52,8 @@ def test_a_deadline_survives_a_kill_and_no_step_counts_twice(server):
         Path("shop.json").unlink()
         ended = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
         assert (ended.stderr, ended.stdout) == ("", OUTPUT)
-        stored = [[event.type for event in conn.read_stream(each)] for each in ("seat-1", "payment-order-1", "seat-2")]
+        streams = "seat-1", "payment-1/order-1", "seat-2"
+        stored = [[event.type for event in conn.read_stream(each)] for each in streams]
     assert stored == [["Reserved", "Confirmed"], ["Paid"], ["Reserved", "Expired"]]
 
 
@@ -62,27 +65,66 @@ def test_a_late_payment_is_refunded_and_an_erased_address_is_unreadable_and_free
         expired, refunded = asyncio.Event(), asyncio.Queue()
         names["charge_card"] = lambda idempotency_key: expired.wait()
         names["refund_card"] = lambda idempotency_key: refunded.put(f"refund of {idempotency_key}")
-        async with shop.conn, asyncio.TaskGroup() as tasks:
-            reserved = shop.Reserved("1", "slow", time.time())
-            await shop.seats.decide("seat-1", partial(shop.reserve, reserved))
-            await shop.register("ana", "ana@example.org", "1")
-            assert await shop.email_of("ana") == "ana@example.org"
-            for name, email in ("eve", "ana@example.org"), ("ana", "other@example.org"):
-                with pytest.raises(shop.Refused):
-                    await shop.register(name, email, "1")
-            running = tasks.create_task(shop.run())
-            async with shop.conn.subscribe("seat-1", after=0) as events:
-                assert (await anext(events)).type == "Expired"
-            # The payment, which still hangs, does not hold up the erasure.
-            with pytest.raises(StreamDeleted):  # noqa: PT012 - the delete may come at any step
-                async with shop.conn.subscribe("key-ana", after=0) as events:
-                    await shop.erase("ana")
-                    await anext(events)
-            expired.set()
-            assert await refunded.get() == "refund of slow"
-            assert await shop.email_of("ana") is None
-            await shop.register("eve", "ana@example.org", "2")
-            assert [event async for event in shop.conn.read_all() if b"example.org" in event.data] == []
-            running.cancel()
+        reserved = shop.Reserved("1", "slow", time.time())
+        await shop.seats.decide("seat-1", partial(shop.reserve, reserved))
+        await shop.register("ana", "ana@example.org", "1")
+        assert await shop.email_of("ana") == "ana@example.org"
+        for name, email in ("eve", "ana@example.org"), ("ana", "other@example.org"):
+            with pytest.raises(shop.Refused):
+                await shop.register(name, email, "1")
+        async with shop.conn.subscribe("seat-1", after=0) as events:
+            assert (await anext(events)).type == "Expired"
+        # The payment, which still hangs, does not hold up the erasure.
+        with pytest.raises(StreamDeleted):  # noqa: PT012 - the delete may come at any step
+            async with shop.conn.subscribe("key-ana", after=0) as events:
+                erased = await shop.customers.decide("customer-ana", shop.erase)
+                await anext(events)
+        expired.set()
+        assert await refunded.get() == "refund of payment-1/slow"
+        await shop.table.reached(await shop.conn.head())
+        assert shop.query("SELECT * FROM orders") == [("1", "slow", "TooLate", None)]
+        assert await shop.email_of("ana") is None
+        await shop.register("eve", "ana@example.org", "2")
+        # Delivered again, the erasure does not free the address of its new owner.
+        await shop.workflow(await shop.conn.read_event("customer-ana", erased.last))
+        with pytest.raises(shop.Refused):
+            await shop.register("bob", "ana@example.org", "3")
+        assert [event async for event in shop.conn.read_all() if b"example.org" in event.data] == []
 
-    AIO.run(day())
+    AIO.run(shop.run(day))
+
+
+WEB = """
+import asyncio, runpy, sys, uvicorn
+from fastapi import FastAPI
+from trio_extreme import MemoryCheckpoints, aio
+
+async def fail(event):
+    raise ZeroDivisionError
+
+shop = runpy.run_path(sys.argv[1])["run"].__globals__
+shop["steps"] = aio.Listener(shop["conn"], "trouble", fail, checkpoints=MemoryCheckpoints())
+run, app = shop["run"], FastAPI()
+app.get("/orders")(lambda: shop["query"]("SELECT id FROM orders"))
+"""
+
+
+@pytest.mark.parametrize("ending", ["signal", "error"])
+def test_as_a_web_service_it_ends_after_a_signal_or_an_error_of_a_listener(server, ending):
+    (line,) = re.findall(r"`(asyncio.run.*uvicorn.*)`", (ROOT / "docs/workflows.md").read_text("utf-8"))
+    command = [sys.executable, "-c", WEB + line.replace("8000", "0"), str(SHOP)]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as shop:
+        try:
+            url = next(found[0] for logged in shop.stderr if (found := re.search(r"http://\S+", logged)))
+            # The table exists before the port is open.
+            assert httpx.get(f"{url}/orders", trust_env=False).json() == []
+            if ending == "signal":
+                shop.terminate()
+                assert shop.wait(PATIENCE) != 0
+            else:
+                with blocking.open_connection(server.connection_string) as conn:
+                    conn.append("trouble", NewEvent("Trouble"))
+                assert shop.wait(PATIENCE) == 1
+                assert "ZeroDivisionError" in shop.stderr.read()
+        finally:
+            shop.kill()
