@@ -31,7 +31,7 @@ INTENDED = {
         "trio_extreme.copying.open_copier: the default of keep_order was False, and is True": ORDER,
     },
     "74bb5c2": NEVER_THERE,
-    "903d52a": NEVER_THERE,
+    "37aee61": NEVER_THERE,
 }
 """For each release, the whole lines that `breaks` yields, each with the reason why users can live with it."""
 
