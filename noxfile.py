@@ -80,6 +80,14 @@ def released(session: nox.Session) -> None:
     session.run("python", "-m", "tests.released.programs", *session.posargs)
 
 
+@nox.session(name="former-tests", python=LOWEST_PYTHON)
+def former_tests(session: nox.Session) -> None:
+    """The last release's tests of the public interface. It needs git's history, PostgreSQL and the proxies."""
+    session.install("-e", ".[test]", "-r", FRAMEWORKS)
+    session.run(".ci/install-traefik", external=True)
+    session.run("python", "-m", "tests.released.former_tests", "-n", "2", *session.posargs)
+
+
 @nox.session(python=LOWEST_PYTHON)
 def lint(session: nox.Session) -> None:
     session.install("-e", ".[test,check]")

@@ -1,0 +1,75 @@
+"""Runs the last release's tests of the public interface against today's package: `nox -s former-tests`.
+
+public.py selects them, and the long ones are not run. A test may fail only if it expects a wrong result that has been
+corrected. Any other failure is a break: change the library. Arguments go to pytest.
+
+differences/COMMIT.toml has two kinds of entries:
+
+- A `correction` lists `tests` that must fail, and quotes the words of the `changelog` that name the reason. A test
+  without parameters stands for all of its cases.
+- An `adaptation` replaces `old` by `new` in a `file`, where a helper or an import names an internal place that has
+  changed. It never changes a selected test.
+"""
+
+import json
+import shutil
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from tests.released.programs import COMMITS, FILES, ROOT, extract
+from tests.released.public import public_tests
+
+DIFFERENCES = Path(__file__).with_name("differences")
+
+
+def last_release():
+    command = ["git", "rev-list", "--topo-order", "--max-count=1", *COMMITS]
+    found = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
+    if found.returncode:
+        sys.exit("cannot read the released commits from git; in a shallow clone, run `git fetch --unshallow`")
+    return next(commit for commit in COMMITS if found.stdout.startswith(commit))
+
+
+def differences(commit):
+    path = DIFFERENCES / f"{commit}.toml"
+    return {"correction": [], "adaptation": []} | (tomllib.loads(path.read_text("utf-8")) if path.exists() else {})
+
+
+def adapt(path, old, new):
+    text = path.read_text("utf-8")
+    if text.count(old) != 1:
+        sys.exit(f"{path} must contain the text to adapt exactly once: {old!r}")
+    path.write_text(text.replace(old, new), "utf-8")
+
+
+def run(folder, selected, corrected, arguments):
+    """Run the selected tests of the folder, and return pytest's exit code."""
+    shutil.copy(Path(__file__).with_name("former_plugin.py"), folder / "conftest.py")
+    (folder / "plan.json").write_text(json.dumps({"checkout": str(ROOT), "selected": selected, "corrected": corrected}))
+    # This -m overrides the release's own, which leaves out slow tests and those with real servers.
+    command = [sys.executable, "-m", "pytest", "-q", "-m", "not long", *arguments]
+    return subprocess.run(command, cwd=folder, check=False).returncode
+
+
+def main(arguments):
+    commit = last_release()
+    record = json.loads((ROOT / f"tests/interface/released/{commit}.json").read_text())
+    listed = differences(commit)
+    corrected = {test: entry["changelog"] for entry in listed["correction"] for test in entry["tests"]}
+    with TemporaryDirectory(prefix=f"{commit}-") as name:
+        folder = Path(name)
+        extract(commit, FILES, folder)
+        # The tests of the proxies look for Traefik there.
+        (folder / "build").symlink_to(ROOT / "build")
+        selected = public_tests(folder, record)
+        print(f"{len(selected)} test functions of {commit} use only the public interface.", flush=True)
+        for entry in listed["adaptation"]:
+            adapt(folder / entry["file"], entry["old"], entry["new"])
+        return run(folder, selected, corrected, arguments)
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

@@ -1,0 +1,57 @@
+"""The selection of a release's tests, and the list of those that must fail."""
+
+import pytest
+
+from tests.released import former_tests, public
+from tests.released.programs import COMMITS, ROOT
+
+RECORD = {
+    "trio_extreme.Event": "class",
+    "trio_extreme.Event.schema": "attribute",
+    "trio_extreme.embedded.Node": "class",
+}
+
+
+@pytest.mark.parametrize(
+    ("source", "is_selected"),
+    [
+        ("from trio_extreme import Event, embedded\ndef test_it(conn): Event.__name__, embedded", True),
+        ("from trio_extreme.model.events import Event\ndef test_it(): Event", True),
+        ("from trio_extreme.wire import schema\ndef test_other(): schema\ndef test_it(): pass", True),
+        ("class Own:\n def get(self): self._own\ndef test_it(): Own", True),
+        ("from trio_extreme.wire import schema\ndef test_it(): schema", False),
+        ("import trio_extreme.wire as wire\ndef test_it(): wire", False),
+        ("def test_it():\n from trio_extreme.wire import schema", False),
+        ("def test_it(conn): conn._engine", False),
+        ("def test_it(monkeypatch): monkeypatch.setattr('trio_extreme.engine.DELAY', 1)", False),
+        ("from trio_extreme import wire\nSIZE = wire.SIZE\ndef test_it(fixture): pass\ndef fixture(): SIZE", False),
+    ],
+)
+def test_a_test_is_selected_unless_it_uses_an_internal(source, is_selected):
+    assert ("test_it" in public.tests_in(source, public.public_names(RECORD))) == is_selected
+
+
+@pytest.mark.parametrize("path", sorted(former_tests.DIFFERENCES.iterdir()), ids=lambda path: path.stem)
+def test_the_changelog_names_each_correction(path):
+    assert path.stem in COMMITS
+    changelog = " ".join((ROOT / "CHANGELOG.md").read_text("utf-8").split())
+    quoted = [entry["changelog"] for entry in former_tests.differences(path.stem)["correction"]]
+    assert [words for words in quoted if words not in changelog] == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("listed", "code"),
+    [
+        (["test_some[0]"], pytest.ExitCode.OK),
+        ([], pytest.ExitCode.TESTS_FAILED),
+        (["test_some"], pytest.ExitCode.TESTS_FAILED),
+        (["test_some[0]", "test_left_out"], pytest.ExitCode.USAGE_ERROR),
+    ],
+    ids=["exact", "an unlisted one fails", "a listed one passes", "a listed one is not run"],
+)
+def test_exactly_the_listed_tests_must_fail(tmp_path, listed, code):
+    source = "import pytest\n@pytest.mark.parametrize('n', [0, 1])\ndef test_some(n): assert n\n"
+    (tmp_path / "test_it.py").write_text(source + "def test_left_out(): assert False")
+    corrected = {f"test_it.py::{name}": "words" for name in listed}
+    assert former_tests.run(tmp_path, ["test_it.py::test_some"], corrected, []) == code
