@@ -47,7 +47,7 @@ TOPICS = {
 MODULES = {
     "embedded": "The [embedded node](embedded.md).",
     "testing": "[Helpers for tests](testing.md). The pytest fixtures need no import.",
-    "checkpoints": "For [checkpoint stores of your own](stores.md#your-own-checkpoint-store).",
+    "checkpoints": "For [checkpoint stores of your own](own-stores.md).",
     "checkpoints.sqlalchemy": "For [read models through SQLAlchemy](stores.md).",
     "checkpoints.django": "For [read models through Django](stores.md).",
     "copying": "For [moving to another server](moving.md).",
