@@ -328,6 +328,15 @@ def test_the_debug_variable_lets_a_bug_raise(cli, monkeypatch):
         cli("ping")
 
 
+def test_arguments_are_not_expanded(cli, monkeypatch):
+    """On Windows, click can replace variables and wildcards in the arguments of the process."""
+    monkeypatch.setenv("NAME", "Pera")
+    data = '["$NAME", "%NAME%", "$$"]'
+    with Subprocess("append people *", data) as command:
+        assert command.finish().code == 0
+    assert cli("read people").values("type", "data") == [("*", ["$NAME", "%NAME%", "$$"])]
+
+
 def test_a_closed_pipe_ends_reading_quietly(server):
     server.append("people", *[NewEvent("born", b"x" * 1000) for _ in range(1000)])
     with Subprocess("read people") as command:

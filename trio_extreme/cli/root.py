@@ -77,7 +77,8 @@ def run_command_line(arguments: Sequence[str] | None = None) -> int:
     try:
         # A command that lists its own repetition finds its words in `obj`.
         words = sys.argv[1:] if arguments is None else arguments
-        code = commands.main(arguments, prog_name=NAME, standalone_mode=False, obj=words)
+        # Left to itself on Windows, click expands variables and wildcards: `$$people` would become `$people`.
+        code = commands.main(words, prog_name=NAME, standalone_mode=False, obj=words)
     except click.ClickException as error:
         error.show()
         return error.exit_code

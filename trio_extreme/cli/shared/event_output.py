@@ -100,7 +100,9 @@ def _parse_template(template: str) -> Callable[[Event], bytes]:
 
 def terminal_console() -> Console:
     """Return a console that is as wide as the terminal, for capturing its output."""
-    return Console(width=Console().width, force_terminal=True, highlight=False)
+    actual = Console()
+    # The old console of Windows would print the codes for colours.
+    return Console(width=actual.width, force_terminal=not actual.legacy_windows, highlight=False)
 
 
 def _terminal_line(console: Console, event: Event) -> bytes:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import shlex
 import sys
@@ -57,9 +58,23 @@ async def write(data: bytes) -> None:
     def write_all() -> None:
         rest = memoryview(data)
         while rest:
-            rest = rest[os.write(STDOUT, rest) :]
+            rest = rest[_write_some(rest) :]
 
     await trio.to_thread.run_sync(write_all, abandon_on_cancel=True)
+
+
+def _write_some(data: memoryview) -> int:
+    if sys.platform == "win32":
+        try:
+            # A console would read the bytes of `os.write` in its own code page. This file converts them from UTF-8.
+            with open(STDOUT, "wb", buffering=0, closefd=False) as file:
+                return file.write(data)
+        except OSError as error:
+            # Windows reports a pipe without a reader as an invalid argument.
+            if error.errno == errno.EINVAL:
+                raise BrokenPipeError(errno.EPIPE, os.strerror(errno.EPIPE)) from error
+            raise
+    return os.write(STDOUT, data)
 
 
 async def write_result(keys: Mapping[str, object], *lines: str) -> None:
