@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -28,7 +29,7 @@ _MOVE = """
 _ALCHEMY_COUNT, _ALCHEMY_MOVE = text(_COUNT.format(":key")), text(_MOVE.format(":new"))
 
 
-class Framework:
+class Framework(ABC):
     """A way to send the statements. Its `time_…` methods return seconds."""
 
     def __init__(self, dsn: str, batch: int, keys: int) -> None:
@@ -36,6 +37,24 @@ class Framework:
         self._batch = batch
         self._keys = keys
         self._began = 0.0
+
+    @abstractmethod
+    def time_listener(self, settings: Settings, body: type, events: int) -> float: ...
+
+    @abstractmethod
+    def time_plain_loop(self, events: int) -> float: ...
+
+    def _note(self, number: int) -> None:
+        """Start the clock at the first event, so that neither side pays for its login."""
+        if number == 0:
+            self._began = time.perf_counter()
+
+    def _batches(self, events: int) -> Iterator[range]:
+        return (range(start, min(start + self._batch, events)) for start in range(0, events, self._batch))
+
+
+class BlockingFramework(Framework):
+    """A framework whose listener runs under `blocking`."""
 
     def time_listener(self, settings: Settings, body: type, events: int) -> float:
         def count(event: Any, db: Any) -> None:
@@ -55,25 +74,14 @@ class Framework:
             listener.run()
         return times[0] - self._began
 
-    def time_plain_loop(self, events: int) -> float:
-        raise NotImplementedError
+    @abstractmethod
+    def _store(self) -> Any: ...
 
-    def _store(self) -> Any:
-        raise NotImplementedError
-
-    def _count(self, db: Any, key: int) -> None:
-        raise NotImplementedError
-
-    def _note(self, number: int) -> None:
-        """Start the clock at the first event, so that neither side pays for its login."""
-        if number == 0:
-            self._began = time.perf_counter()
-
-    def _batches(self, events: int) -> Iterator[range]:
-        return (range(start, min(start + self._batch, events)) for start in range(0, events, self._batch))
+    @abstractmethod
+    def _count(self, db: Any, key: int) -> None: ...
 
 
-class Alchemy(Framework):
+class Alchemy(BlockingFramework):
     """A `Session` under `blocking`."""
 
     def _engine(self) -> Any:
@@ -141,7 +149,7 @@ class AsyncAlchemy(Framework):
             return time.perf_counter() - self._began
 
 
-class Django(Framework):
+class Django(BlockingFramework):
     """A cursor of Django under `blocking`."""
 
     def __init__(self, dsn: str, batch: int, keys: int) -> None:

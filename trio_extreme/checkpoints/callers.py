@@ -1,4 +1,4 @@
-"""What a store needs to know about a program that calls through `aio` or `blocking`."""
+"""Gives a store access to the program that calls through `aio` or `blocking`."""
 
 from __future__ import annotations
 

@@ -55,7 +55,7 @@ class Table(NamedTuple):
 
 @dataclass
 class Memory:
-    """What a store has seen of one checkpoint. It outlasts a connection."""
+    """The facts that a store has seen about one checkpoint. It outlasts a connection."""
 
     table: Table | None = None
     has_row: bool = False

@@ -160,8 +160,10 @@ class PsycopgSession(PostgresSession):
             with trio.move_on_after(2 * database.timeout):
                 works = await self._statements_work() and await self._transactions_work()
         except Exception:
+            # A changed internal of psycopg can raise anything.
             if driver.closed:
                 raise
+            logger.debug("the steps of psycopg %s do not work", psycopg.__version__, exc_info=True)
         finally:
             driver.lock.release()
         database.has_shortcut = works

@@ -9,7 +9,7 @@ from enum import Enum, auto
 
 
 class Parameter(Enum):
-    """What a parameter takes."""
+    """The kind of value that a parameter takes."""
 
     #: A function for events. It runs where the caller is, or in worker threads for a blocking `concurrency` above 1.
     HANDLER = auto()

@@ -40,7 +40,7 @@ class _BlockingTracedHandlers(TracedHandlers, blocking.Handlers):  # type: ignor
 
 
 class _Target(TracedConnection):
-    """What a traced face stands for."""
+    """The connection on Trio that a traced face stands for."""
 
     def __init__(self, conn: FaceConnection, tracer_provider: TracerProvider | None) -> None:
         super().__init__(conn, tracer_provider)
