@@ -79,7 +79,7 @@ def test_the_listener_ported_from_extreme_pauses_and_patches():
 
 
 def test_every_example_is_tested():
-    assert {path.stem for path in EXAMPLES.glob("*.py")} == {*EXPECTED, *UNORDERED, "ticket_shop"}
+    assert {path.stem for path in EXAMPLES.glob("*.py")} == {*EXPECTED, *UNORDERED}
 
 
 @pytest.mark.parametrize("signum", [signal.SIGINT, signal.SIGTERM])

@@ -1,30 +1,33 @@
 """The ticket shop stays exact through kills, a slow bank and an erasure."""
 
-import asyncio
-import os
 import re
-import runpy
-import subprocess
-import sys
-import time
+import signal
+from contextlib import contextmanager
 from functools import partial
-from pathlib import Path
-from types import SimpleNamespace
 
 import httpx
 import pytest
 
+from tests.examples.processes import TIMEOUT, running
 from tests.faces.conftest import server
-from tests.faces.using import AIO, PATIENCE
 from trio_extreme import NewEvent, StreamDeleted, blocking
 
 __all__ = ["server"]
 
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).parents[2]
-SHOP = ROOT / "examples" / "ticket_shop.py"
-OUTPUT = "eve: the name or the address is taken\nana: ana@example.org Confirmed\nana's second card: Expired\n"
+WITH_SLOW_BANK = """
+import asyncio, os, runpy
+from examples.ticket_shop import bank
+
+async def charge_later(idempotency_key, charge=bank.charge):
+    while "slow" in idempotency_key and not os.path.exists("answer"):
+        await asyncio.sleep(0.02)
+    return await charge(idempotency_key)
+
+bank.charge = charge_later
+runpy.run_module("examples.ticket_shop", run_name="__main__")
+"""
 
 
 @pytest.fixture
@@ -32,99 +35,86 @@ def version():
     return "26.1"
 
 
-@pytest.fixture(autouse=True)
-def environment(server, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("TRIO_EXTREME_URL", server.connection_string)
-    monkeypatch.setenv("PYTHONPATH", str(ROOT), prepend=os.pathsep)
+@pytest.fixture
+def conn(server):
+    with blocking.open_connection(server.connection_string) as opened:
+        yield opened
 
 
-def test_a_deadline_survives_a_kill_and_no_step_counts_twice(server):
-    command = [sys.executable, "-W", "error", str(SHOP)]
-    with blocking.open_connection(server.connection_string) as conn:
-        with subprocess.Popen(command, stdout=subprocess.DEVNULL) as shop:
-            try:
-                with blocking.fail_after(PATIENCE), conn.subscribe("seat-2") as events:
-                    next(iter(events))
-            finally:
-                shop.kill()
-        # As if it had died before each checkpoint: all events are delivered again.
-        Path("shop.json").unlink()
-        ended = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
-        assert (ended.stderr, ended.stdout) == ("", OUTPUT)
-        streams = "seat-1", "payment-1/order-1", "seat-2"
-        stored = [[event.type for event in conn.read_stream(each)] for each in streams]
-    assert stored == [["Reserved", "Confirmed"], ["Paid"], ["Reserved", "Expired"]]
+@pytest.fixture
+def start(server, tmp_path):
+    (tmp_path / "with_slow_bank.py").write_text(WITH_SLOW_BANK)
+    variables = {"TRIO_EXTREME_URL": server.connection_string, "SHOP_SECRET": "s", "PORT": "0", "PYTHONUNBUFFERED": "1"}
+    return partial(open_shop, tmp_path, variables)
 
 
-def test_a_late_payment_is_refunded_and_an_erased_address_is_unreadable_and_free():
-    names = runpy.run_path(str(SHOP))["run"].__globals__
-    shop = SimpleNamespace(**names)
+@contextmanager
+def open_shop(folder, variables, module="examples.ticket_shop", hold=600):
+    """Yield the program and a client. At the end, the program is killed."""
+    with running(folder, variables | {"HOLD_SECONDS": str(hold)}, module) as shop:
+        url = shop.until(lambda: re.search(r"http://\S+", shop.log))[0]
+        with httpx.Client(base_url=url, timeout=TIMEOUT, trust_env=False) as client:
+            yield shop, client
 
-    async def day():
-        expired, refunded = asyncio.Event(), asyncio.Queue()
-        names["charge_card"] = lambda idempotency_key: expired.wait()
-        names["refund_card"] = lambda idempotency_key: refunded.put(f"refund of {idempotency_key}")
-        reserved = shop.Reserved("1", "slow", time.time())
-        await shop.seats.decide("seat-1", partial(shop.reserve, reserved))
-        await shop.register("ana", "ana@example.org", "1")
-        assert await shop.email_of("ana") == "ana@example.org"
-        for name, email in ("eve", "ana@example.org"), ("ana", "other@example.org"):
-            with pytest.raises(shop.Refused):
-                await shop.register(name, email, "1")
-        async with shop.conn.subscribe("seat-1", after=0) as events:
-            assert (await anext(events)).type == "Expired"
+
+def until_status(shop, client, seat, orders):
+    shop.until(lambda: client.get(f"/seats/{seat}/orders").json() == orders)
+
+
+def register(client, name, email, request="1"):
+    return client.put(f"/customers/{name}", json={"email": email, "request": request}).status_code
+
+
+def types_of(conn, stream):
+    return [event.type for event in conn.read_stream(stream)]
+
+
+def test_a_deadline_survives_a_kill_and_no_step_counts_twice(start, conn, tmp_path):
+    with start() as (shop, client):
+        assert [client.put(f"/seats/1/orders/{order}").status_code for order in "aab"] == [202, 202, 409]
+        until_status(shop, client, 1, {"a": "Confirmed"})
+    with start(hold=0.5) as (shop, client):
+        client.put("/seats/2/orders/declined")
+    # As if it had died before each checkpoint: all events are delivered again.
+    (tmp_path / "steps.json").unlink()
+    with start() as (shop, client):
+        until_status(shop, client, 2, {"declined": "Expired"})
+        client.put("/seats/2/orders/c")
+        until_status(shop, client, 2, {"declined": "Expired", "c": "Confirmed"})
+        assert shop.terminate() == -signal.SIGTERM
+        assert "Traceback" not in shop.log
+    assert types_of(conn, "seat-1") == ["Reserved", "Confirmed"]
+    assert types_of(conn, "seat-2") == ["Reserved", "Expired", "Reserved", "Confirmed"]
+
+
+def test_a_late_payment_is_refunded_and_an_erased_address_is_unreadable_and_free(start, conn, tmp_path):
+    with start("with_slow_bank", hold=0) as (shop, client):
+        client.put("/seats/1/orders/slow")
+        assert [register(client, "ana", "ana@example.org") for _ in range(2)] == [200, 200]
+        assert (register(client, "eve", "Ana@example.org"), register(client, "ana", "other@example.org")) == (409, 409)
+        assert client.get("/customers/ana").json() == "ana@example.org"
+        until_status(shop, client, 1, {"slow": "Expired"})
+
         # The payment, which still hangs, does not hold up the erasure.
-        with pytest.raises(StreamDeleted):  # noqa: PT012 - the delete may come at any step
-            async with shop.conn.subscribe("key-ana", after=0) as events:
-                erased = await shop.customers.decide("customer-ana", shop.erase)
-                await anext(events)
-        expired.set()
-        assert await refunded.get() == "refund of payment-1/slow"
-        await shop.table.reached(await shop.conn.head())
-        assert shop.query("SELECT * FROM orders") == [("1", "slow", "TooLate", None)]
-        assert await shop.email_of("ana") is None
-        await shop.register("eve", "ana@example.org", "2")
-        # Delivered again, the erasure does not free the address of its new owner.
-        await shop.workflow(await shop.conn.read_event("customer-ana", erased.last))
-        with pytest.raises(shop.Refused):
-            await shop.register("bob", "ana@example.org", "3")
-        assert [event async for event in shop.conn.read_all() if b"example.org" in event.data] == []
+        with blocking.fail_after(TIMEOUT), conn.subscribe("key-ana") as events:
+            next(events)
+            client.delete("/customers/ana")
+            with pytest.raises(StreamDeleted):
+                next(events)
+        assert client.get("/customers/ana").json() is None
+        assert register(client, "eve", "ana@example.org") == 200
 
-    AIO.run(shop.run(day))
+    # The checkpoint is before the payment, so the erasure is delivered again.
+    with start("with_slow_bank") as (shop, client):
+        (tmp_path / "answer").touch()
+        shop.until(lambda: "refunded 1/slow" in shop.log)
+        until_status(shop, client, 1, {"slow": "TooLate"})
+        assert register(client, "bob", "ana@example.org") == 409
+    assert [event for event in conn.read_all() if b"example.org" in event.data] == []
 
 
-WEB = """
-import asyncio, runpy, sys, uvicorn
-from fastapi import FastAPI
-from trio_extreme import MemoryCheckpoints, aio
-
-async def fail(event):
-    raise ZeroDivisionError
-
-shop = runpy.run_path(sys.argv[1])["run"].__globals__
-shop["steps"] = aio.Listener(shop["conn"], "trouble", fail, checkpoints=MemoryCheckpoints())
-run, app = shop["run"], FastAPI()
-app.get("/orders")(lambda: shop["query"]("SELECT id FROM orders"))
-"""
-
-
-@pytest.mark.parametrize("ending", ["signal", "error"])
-def test_as_a_web_service_it_ends_after_a_signal_or_an_error_of_a_listener(server, ending):
-    (line,) = re.findall(r"`(asyncio.run.*uvicorn.*)`", (ROOT / "docs/workflows.md").read_text("utf-8"))
-    command = [sys.executable, "-c", WEB + line.replace("8000", "0"), str(SHOP)]
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as shop:
-        try:
-            url = next(found[0] for logged in shop.stderr if (found := re.search(r"http://\S+", logged)))
-            # The table exists before the port is open.
-            assert httpx.get(f"{url}/orders", trust_env=False).json() == []
-            if ending == "signal":
-                shop.terminate()
-                assert shop.wait(PATIENCE) != 0
-            else:
-                with blocking.open_connection(server.connection_string) as conn:
-                    conn.append("trouble", NewEvent("Trouble"))
-                assert shop.wait(PATIENCE) == 1
-                assert "ZeroDivisionError" in shop.stderr.read()
-        finally:
-            shop.kill()
+def test_an_error_of_a_listener_ends_the_service(start, conn):
+    with start() as (shop, _):
+        conn.append("seat-1", NewEvent.json("Reserved", {}))
+        assert shop.process.wait(TIMEOUT) == 1
+        assert "UnreadableEvent" in shop.log

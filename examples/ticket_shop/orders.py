@@ -1,0 +1,74 @@
+"""Takes the payment for each reservation, and confirms it or lets it expire."""
+
+import asyncio
+import logging
+import os
+import sqlite3
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import closing
+from functools import partial
+from typing import Any
+
+from trio_extreme import ALL, EventTypes, FileCheckpoints, Filter, Handlers, Retry, SqliteCheckpoints, TypedEvent, aio
+
+from . import bank, domain
+
+SETUP = "CREATE TABLE IF NOT EXISTS orders (seat TEXT, id TEXT, status TEXT, until REAL, PRIMARY KEY (seat, id))"
+
+conn, types = aio.open_connection(os.environ["TRIO_EXTREME_URL"]), EventTypes(*domain.EVENTS)
+seats = aio.Aggregates(conn, types, initial=lambda: None, evolve=domain.evolve)
+steps, rows = Handlers(types), Handlers(types)
+
+
+@steps.on(domain.Reserved)
+async def charge(event: TypedEvent[domain.Reserved]) -> None:
+    """Ask the bank, and store what follows from a payment."""
+    if await bank.charge(idempotency_key=f"{event.body.seat}/{event.body.order}"):
+        await seats.decide(event.stream, partial(domain.confirm, event.body), cause=event, purpose="confirm")
+
+
+@steps.on(domain.TooLate)
+async def refund(event: TypedEvent[domain.TooLate]) -> None:
+    """Give the money back."""
+    await bank.refund(idempotency_key=f"{event.body.seat}/{event.body.order}")
+
+
+@rows.on(domain.Reserved, domain.Confirmed, domain.Expired, domain.TooLate)
+async def note_order(event: TypedEvent[domain.Order], db: aio.SqliteTransaction) -> None:
+    """Keep the status of each order, and its deadline while it has one."""
+    row = [event.body.seat, event.body.order, event.type, getattr(event.body, "until", None)]
+    await db.execute("REPLACE INTO orders VALUES (?, ?, ?, ?)", row)
+
+
+def query(sql: str, *parameters: object) -> list[Any]:
+    """Return rows of the read model."""
+    with closing(sqlite3.connect("shop.db")) as db:
+        return db.execute(sql, parameters).fetchall()
+
+
+async def expire_holds() -> None:
+    """Send a command for each deadline that has passed, until the table shows its effect."""
+    while True:
+        for seat, order in await asyncio.to_thread(query, "SELECT seat, id FROM orders WHERE until < ?", time.time()):
+            try:
+                await seats.decide(f"seat-{seat}", partial(domain.expire, order))
+            except Exception:
+                logging.getLogger(__name__).exception("order %s has not expired yet", order)
+        await asyncio.sleep(1)
+
+
+listen = partial(aio.Listener, conn, ALL, filter=Filter.by_stream("seat-", "customer-"))
+table = listen(rows, checkpoints=SqliteCheckpoints("shop.db", setup=SETUP))
+workflow = listen(steps, checkpoints=FileCheckpoints("steps.json"), concurrency=8, on_error=Retry(10_000))
+
+
+async def run(serve: Callable[[], Awaitable[object]]) -> None:
+    """Run the listeners and the loop beside `serve`, until that returns or one of them fails."""
+    async with conn, asyncio.TaskGroup() as tasks:
+        running = [tasks.create_task(workflow.run()), tasks.create_task(table.run())]
+        await table.reached(await conn.head())
+        running.append(tasks.create_task(expire_holds()))
+        await serve()
+        for task in running:
+            task.cancel()
