@@ -18,14 +18,18 @@ from tests.released.write import (
     LISTENERS,
     METADATA,
     NOW,
+    PARTITIONED,
     STORED,
     TIMEOUT,
+    cut_over,
     deposit,
     id_of,
     listen,
     log_of,
     opened,
+    react,
     run_listeners,
+    run_partitions,
 )
 from tests.support.postgres import dsn, find_programs, postgres, query
 from trio_extreme import (
@@ -39,9 +43,10 @@ from trio_extreme import (
     StreamDeleted,
     find_differences,
     open_admin,
-    open_copier,
+    open_connection,
 )
-from trio_extreme.copying import move_checkpoints
+from trio_extreme.copying import move_checkpoints, translate_checkpoint
+from trio_extreme.embedded import open_node
 
 __all__ = ["dsn", "postgres"]
 
@@ -66,6 +71,7 @@ def releases(*, but=()):
 
 since_4c35b40 = releases(but=["fffb429"])
 since_74bb5c2 = releases(but=["fffb429", "4c35b40"])
+after_37aee61 = releases(but=["fffb429", "4c35b40", "74bb5c2", "37aee61"])
 
 
 @pytest.fixture
@@ -85,8 +91,7 @@ async def source(folder):
 async def target(folder, source):
     """The other server, after today's package has continued the copy and cut over."""
     async with opened(folder / "target.db", "26.1") as (node, conn):
-        async with open_copier(source, conn) as copier:
-            await copier.cut_over()
+        await cut_over(source, conn)
         await node.wait_for_projections()
         yield conn
 
@@ -182,6 +187,13 @@ async def test_a_command_is_recognised_when_it_is_repeated(folder):
     assert (result.state, result.number, [event.amount for event in result.events]) == (31, 1, [30, 1])
 
 
+@after_37aee61
+async def test_a_command_is_recognised_by_its_cause(folder):
+    async with opened(folder / "commands.db", "26.1") as (_, conn):
+        results = await react(conn, 500)
+    assert [(result.is_repeat, [event.amount for event in result.events]) for result in results] == [(True, [7])] * 4
+
+
 # --- checkpoints
 
 
@@ -203,8 +215,13 @@ async def test_listeners_continue_from_sqlite(folder, source):
 
 
 @pytest.fixture
-def restored_dsn(folder, dsn):
-    command = [find_programs() / "psql", "--no-psqlrc", "--set=ON_ERROR_STOP=1", "--file", folder / "postgres.sql", dsn]
+def dump():
+    return "postgres.sql"
+
+
+@pytest.fixture
+def restored_dsn(folder, dump, dsn):
+    command = [find_programs() / "psql", "--no-psqlrc", "--set=ON_ERROR_STOP=1", "--file", folder / dump, dsn]
     subprocess.run(command, check=True)
     return dsn
 
@@ -215,6 +232,28 @@ async def test_listeners_continue_from_postgres(restored_dsn, source):
     before = query(restored_dsn, "SELECT * FROM handled")
     assert await run_listeners(source, PostgresCheckpoints(restored_dsn)) == NOT_HANDLED
     assert sorted(query(restored_dsn, "SELECT * FROM handled")) == sorted(before + rows_of(NOT_HANDLED))
+
+
+async def assert_partitions_continue(conn, dsn):
+    """Each listener has partitions that are not level, and in the end has handled each event once."""
+    rows = query(dsn, "SELECT * FROM trio_extreme_checkpoints WHERE name !~ ':moved' ORDER BY name")
+    for name in PARTITIONED:
+        texts = [text for row, text in rows if row.partition(":")[0] == name]
+        assert [text.startswith("format 3, 4 partitions") for text in texts] == [True] * 4
+        assert len(set(texts)) > 1
+    head = await conn.head()
+    await run_partitions(conn, dsn, lambda listener: listener.reached(head))
+    handled = query(dsn, "SELECT * FROM handled")
+    for stream, type_, *_ in BEFORE + AFTER:
+        if stream.startswith(("order-", "фото")):
+            assert sorted(name for name, text in handled if text == f"{type_}@{stream}") == sorted(PARTITIONED)
+
+
+@pytest.mark.postgres
+@after_37aee61
+@pytest.mark.parametrize("dump", ["partitions.sql"])
+async def test_partitions_continue(restored_dsn, source):
+    await assert_partitions_continue(source, restored_dsn)
 
 
 @since_4c35b40
@@ -255,6 +294,64 @@ async def test_translated_checkpoints_are_not_translated_again(folder, source, t
     stored, checkpoints = json.loads((folder / "moved.json").read_text()), FileCheckpoints(folder / "moved.json")
     assert await move_checkpoints(source, target, checkpoints, LISTENERS) == {name: stored[name] for name in LISTENERS}
     assert await run_listeners(target, checkpoints) == NOT_HANDLED
+
+
+@after_37aee61
+async def test_a_marker_lets_checkpoints_be_translated_for_another_target(folder, source):
+    """That needs the original checkpoint and the landmarks of the source, which format 2 has."""
+    checkpoints = FileCheckpoints(folder / "moved.json")
+    stored = json.loads(await checkpoints.load("all:moved"))
+    # At the time `NOW`, it would have the landmarks of the first target.
+    async with open_node(version="26.1", projections=True) as node, open_connection(node.settings) as other:
+        await cut_over(source, other)
+        await node.wait_for_projections()
+        await move_checkpoints(source, other, checkpoints, LISTENERS)
+        assert await run_listeners(other, checkpoints) == NOT_HANDLED
+    marker = json.loads(await checkpoints.load("all:moved"))
+    assert (stored["format"], marker["from"], marker["original"]) == (2, stored["to"], stored["from"])
+
+
+@pytest.mark.postgres
+@after_37aee61
+@pytest.mark.parametrize("dump", ["moved-partitions.sql"])
+async def test_translated_partitions_are_not_translated_again(restored_dsn, source, target):
+    before = query(restored_dsn, "SELECT * FROM trio_extreme_checkpoints ORDER BY name")
+    await move_checkpoints(source, target, PostgresCheckpoints(restored_dsn), PARTITIONED)
+    assert query(restored_dsn, "SELECT * FROM trio_extreme_checkpoints ORDER BY name") == before
+    await assert_partitions_continue(target, restored_dsn)
+
+
+@pytest.fixture
+async def with_orphans(folder):
+    async with (
+        opened(folder / "orphans-source.db", "26.1") as (_, source),
+        opened(folder / "orphans-target.db", "26.1") as (_, target),
+    ):
+        yield source, target
+
+
+@after_37aee61
+async def test_a_copy_knows_its_orphans(with_orphans):
+    source, target = with_orphans
+    for stream in ("orphan", "late"):
+        assert [event.type for event in await read(target, stream)] == [stream] * 2
+        # Once the originals are hidden, only the list says that the target's events are copies.
+        (*_, last) = await read(source, stream)
+        await source.append(stream, NewEvent("Added", b"", last.metadata))
+        await source.update_metadata(stream, truncate_before=2)
+    await cut_over(source, target)
+    for stream in ("orphan", "late"):
+        assert [(event.number, event.type) for event in await read(target, stream)] == [(2, "Added")]
+    assert await find_differences(source, target) == []
+
+
+@after_37aee61
+async def test_a_translated_checkpoint_skips_nothing_that_comes_before_a_late_stream(folder, with_orphans):
+    source, target = with_orphans
+    assert [event.data for event in await read(target, "$copy-late")] == [b"late"]
+    after = await translate_checkpoint(source, target, ALL, Position.parse((folder / "orphans-head.txt").read_text()))
+    coming = [event async for event in target.read_all() if event.position > after and event.stream[0] != "$"]
+    assert [event.type for event in coming] == ["Moved", "late", "late"]
 
 
 # --- exports

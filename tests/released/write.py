@@ -12,6 +12,8 @@ import subprocess
 import sys
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
+from operator import attrgetter
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from uuid import NAMESPACE_URL, uuid5
@@ -74,6 +76,13 @@ LISTENERS = {
     "from the end": (ALL, {"start": END}),
     "from the end of nothing": ("order-3", {"start": END}),
 }
+PARTITIONED = {
+    "by stream": {},
+    "by id": {"key": attrgetter("id"), "key_version": "id"},
+    "by number": {"key": attrgetter("number"), "key_version": "number"},
+    "by data": {"key": attrgetter("data"), "key_version": "data"},
+}
+"""A listener with partitions for each type of key."""
 SETUP = "CREATE TABLE IF NOT EXISTS handled (listener TEXT, type TEXT)"
 COUNTER = "fromStream('people').when({$init: () => ({count: 0}), $any: state => { state.count += 1 }})"
 
@@ -167,8 +176,41 @@ async def settle():
 async def store_in_postgres(conn, folder):
     with running_postgres() as server:
         await run_listeners(conn, trio_extreme.PostgresCheckpoints(server.dsn, setup=SETUP))
-        dump = [find_programs() / "pg_dump", "--no-owner", "--no-acl", "--file", folder / "postgres.sql", server.dsn]
-        await trio.run_process(dump)
+        await dump(server, folder / "postgres.sql")
+
+
+async def dump(server, path):
+    await trio.run_process([find_programs() / "pg_dump", "--no-owner", "--no-acl", "--file", path, server.dsn])
+
+
+async def run_partitions(conn, dsn, until, *, stuck_at=None):
+    """Run the listeners with partitions, each until `until(listener)` returns. One type of event may hang."""
+    for name, options in PARTITIONED.items():
+
+        async def handle(event, db, name=name):
+            if event.type == stuck_at:
+                await trio.sleep_forever()
+            if not event.stream.startswith("$"):
+                await db.execute("INSERT INTO handled VALUES (%s, %s)", [name, f"{event.type}@{event.stream}"])
+
+        store = trio_extreme.PostgresCheckpoints(dsn, setup=SETUP)
+        listener = Listener(conn, ALL, handle, checkpoints=store, name=name, partitions=4, **options)
+        with trio.fail_after(TIMEOUT):
+            async with trio.open_nursery() as nursery:
+                await nursery.start(listener.run)
+                await until(listener)
+                nursery.cancel_scope.cancel()
+
+
+async def store_partitions(conn, folder):
+    """Leave one partition behind. Then a release that divides the events differently skips or repeats some."""
+    with running_postgres() as server:
+        await run_partitions(conn, server.dsn, lambda _: settle(), stuck_at="Paid")
+        await dump(server, folder / "partitions.sql")
+        async with opened(folder / "target.db", "26.1") as (_, target):
+            store = trio_extreme.PostgresCheckpoints(server.dsn)
+            await trio_extreme.copying.move_checkpoints(conn, target, store, list(PARTITIONED))
+        await dump(server, folder / "moved-partitions.sql")
 
 
 async def copy(conn, folder):
@@ -179,6 +221,31 @@ async def copy(conn, folder):
         if move := getattr(trio_extreme.copying, "move_checkpoints", None):
             (folder / "moved.json").write_bytes((folder / "checkpoints.json").read_bytes())
             await move(conn, target, FileCheckpoints(folder / "moved.json"), list(LISTENERS))
+
+
+async def cut_over(source, target):
+    async with trio_extreme.open_copier(source, target) as copier:
+        await copier.cut_over()
+
+
+async def copy_orphans(folder):
+    """Copy the streams of two projections. One is deleted before the first run, and the other after it."""
+    async with (
+        opened(folder / "orphans-source.db", "26.1") as (node, source),
+        opened(folder / "orphans-target.db", "26.1") as (_, target),
+        open_admin(node.settings) as admin,
+    ):
+        await source.append("people", [NewEvent.json("Born", {}), NewEvent.json("Born", {})])
+        for name in ("orphan", "late"):
+            query = f"fromStream('people').when({{Born: () => emit('{name}', '{name}', {{}})}})"
+            await admin.ensure_projection(name, query, emit=True, watch=0)
+        await node.wait_for_projections()
+        (folder / "orphans-head.txt").write_text(str(await source.head()))
+        await source.append("people", NewEvent.json("Moved", {}))
+        for name in ("orphan", "late"):
+            await admin.delete_projection(name)
+            await node.wait_for_projections()
+            await cut_over(source, target)
 
 
 async def write_over_grpc(folder):
@@ -202,17 +269,31 @@ class Deposited:
     amount: int
 
 
+def accounts_on(conn):
+    types = trio_extreme.EventTypes(Deposited)
+    return trio_extreme.Aggregates(conn, types, initial=int, evolve=lambda balance, event: balance + event.amount)
+
+
 async def deposit(conn, amount):
     """Send a command that always has the same id."""
-    types = trio_extreme.EventTypes(Deposited)
-    accounts = trio_extreme.Aggregates(conn, types, initial=int, evolve=lambda balance, event: balance + event.amount)
-    return await accounts.decide("account-1", lambda _: [Deposited(amount), Deposited(1)], id="request-1")
+    return await accounts_on(conn).decide("account-1", lambda _: [Deposited(amount), Deposited(1)], id="request-1")
+
+
+async def react(conn, amount):
+    """Send commands that always have the same cause: without a purpose, with one, and for two streams."""
+    accounts, cause, events = accounts_on(conn), await conn.read_event("account-1", 0), [Deposited(amount)]
+    decide = partial(accounts.decide, "account-2", lambda _: events, cause=cause)
+    both = partial(accounts.decide_with, "account-3", [(accounts, "account-4")], lambda *_: [events, events])
+    return [await decide(), await decide(purpose="fee"), *await both(cause=cause, purpose="share")]
 
 
 async def write(folder):
+    is_since_0_4 = hasattr(getattr(trio_extreme, "Aggregates", None), "decide_with")
     if hasattr(trio_extreme, "Aggregates"):
         async with opened(folder / "commands.db", "26.1") as (_, conn):
             await deposit(conn, 30)
+            if is_since_0_4:
+                await react(conn, 7)
     async with opened(folder / "source.db", "4.1.1") as (node, conn):
         await fill(node, conn)
         await run_listeners(conn, FileCheckpoints(folder / "checkpoints.json"))
@@ -222,6 +303,9 @@ async def write(folder):
         if hasattr(trio_extreme, "open_copier"):
             await copy(conn, folder)
             await write_over_grpc(folder)
+        if is_since_0_4:
+            await store_partitions(conn, folder)
+            await copy_orphans(folder)
         await append(conn, AFTER)
         await settle()
         export = [
