@@ -1,0 +1,48 @@
+"""The hosted CI runs the README's commands, on the Pythons that pyproject.toml names."""
+
+import json
+import re
+import runpy
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+WORKFLOW = (ROOT / ".github/workflows/ci.yml").read_text("utf-8")
+PYTHONS = re.findall(r'Python :: (3\.\d+)"', (ROOT / "pyproject.toml").read_text("utf-8"))
+find_command = runpy.run_path(str(ROOT / ".ci/readme.py"))["find_command"]
+
+
+def test_every_supported_python_is_tested():
+    assert f"python: {json.dumps(PYTHONS)}\n" in WORKFLOW
+    # `nox -s newest` asks for that one.
+    assert re.findall(r'python-version: "(.+)"', WORKFLOW) == PYTHONS[-1:]
+
+
+@pytest.mark.parametrize(("name", "end"), [("demo", "trio-extreme demo"), ("test", "-m pytest -n 2")])
+def test_a_command_of_the_readme_is_run_and_is_the_same_on_windows(name, end):
+    assert f"- run: python .ci/readme.py {name}\n" in WORKFLOW
+    command = find_command(name, "linux")
+    assert command.endswith(end)
+    translated = command.replace("python3", "python").replace("/bin/", "\\Scripts\\").replace("'", '"')
+    assert find_command(name, "win32") == translated
+
+
+def run_script(folder, readme):
+    (folder / ".ci").mkdir()
+    (folder / "README.md").write_text(readme)
+    script = shutil.copy(ROOT / ".ci/readme.py", folder / ".ci")
+    return subprocess.run([sys.executable, script, "demo"], capture_output=True, text=True, check=False)
+
+
+def test_the_script_fails_if_the_command_fails(tmp_path):
+    blocks = [f"<!-- the demo command{system} -->\n```sh\nexit 7 && exit 0\n```\n" for system in ("", " on Windows")]
+    assert run_script(tmp_path, "".join(blocks)).returncode == 7
+
+
+def test_the_script_fails_if_the_command_is_missing(tmp_path):
+    result = run_script(tmp_path, "```sh\nexit 0\n```\n")
+    assert (result.returncode, "after <!-- the demo command" in result.stderr) == (1, True)
