@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
+import shutil
 from pathlib import Path
+from zipfile import ZipFile
 
 import nox
 
@@ -18,6 +20,8 @@ EXTRAS = sorted(PROJECT["project"]["optional-dependencies"].keys() - {"check", "
 WITH_SLOW = ["-n", "2", "-m", "not long and not postgres and not proxies"]
 # The slow tests run the examples in these. The README's test command has no time to install them.
 FRAMEWORKS = "tests/examples/requirements.txt"
+# We rely on internals of these, and have no upper bounds.
+NEWEST = ["trio", "psycopg[binary]", "pydantic", "protobuf"]
 # A long test is not taken for one that hangs.
 PATIENT = ["-o", "faulthandler_timeout=1800"]
 
@@ -57,6 +61,16 @@ def lowest_requirements() -> list[str]:
     return [requirement.replace(">=", "==") for requirement in ranges if ">=" in requirement]
 
 
+@nox.session(python=PYTHONS[-1], reuse_venv=False)
+def newest(session: nox.Session) -> None:
+    """The test suite with the latest releases or pre-releases of NEWEST. It needs PostgreSQL and PgBouncer."""
+    session.install("-e", ".[test]", "-r", FRAMEWORKS)
+    # A second step, so that the upper bounds of other packages hold nothing back.
+    session.install("--upgrade", "--pre", *NEWEST)
+    session.run("python", "-m", "pip", "list")
+    session.run("pytest", "-n", "2", "-m", "not long and not proxies", *session.posargs)
+
+
 @nox.session(python=LOWEST_PYTHON)
 def postgres(session: nox.Session) -> None:
     """The tests that start a real PostgreSQL, also the long ones. Its programs must be installed."""
@@ -86,6 +100,42 @@ def former_tests(session: nox.Session) -> None:
     session.install("-e", ".[test]", "-r", FRAMEWORKS)
     session.run(".ci/install-traefik", external=True)
     session.run("python", "-m", "tests.released.former_tests", "-n", "2", *session.posargs)
+
+
+@nox.session(python=LOWEST_PYTHON)
+def record(session: nox.Session) -> None:
+    """Record the interface, the pickles and the stored data of HEAD, as a release. It needs PostgreSQL."""
+    if git(session, "status", "--porcelain"):
+        session.error("the record is named after HEAD, so commit or remove your changes first")
+    (commit,) = git(session, "rev-parse", "--short=7", "HEAD")
+    session.install("-e", ".[test]", "-r", FRAMEWORKS)
+    for module in ("tests.released.write", "tests.released.pickles", "tests.interface.record"):
+        session.run("python", "-m", module, commit)
+    session.run("pytest", "-m", "not long", "-k", commit, "tests/interface", "tests/released")
+
+
+@nox.session(python=LOWEST_PYTHON, reuse_venv=False)
+def dist(session: nox.Session) -> None:
+    """Build the sdist in dist/, and the wheel from that sdist. Check both, and run the demo from the wheel."""
+    session.install("build", "twine")
+    shutil.rmtree("dist", ignore_errors=True)
+    session.run("python", "-m", "build", silent=True)
+    (sdist,), (wheel,) = Path("dist").glob("*.tar.gz"), Path("dist").resolve().glob("*.whl")
+    session.run("twine", "check", "--strict", str(sdist), str(wheel))
+    with ZipFile(wheel) as archive:
+        packed = {name for name in archive.namelist() if ".dist-info/" not in name}
+    # So it has the stubs, py.typed and the page's files, and nothing that only lies around.
+    tracked = set(git(session, "ls-files", "trio_extreme", "_trio_extreme_pytest.py"))
+    if packed != tracked:
+        session.error(f"the wheel lacks {sorted(tracked - packed)}, and git lacks {sorted(packed - tracked)}")
+    with session.chdir(session.create_tmp()):
+        session.install(f"trio-extreme[cli] @ {wheel.as_uri()}")
+        session.run("trio-extreme", "demo")
+
+
+def git(session: nox.Session, *arguments: str) -> list[str]:
+    """Return the lines that git prints."""
+    return str(session.run("git", *arguments, external=True, silent=True)).splitlines()
 
 
 @nox.session(python=LOWEST_PYTHON)
@@ -134,6 +184,15 @@ def typing_compat(session: nox.Session) -> None:
     # From its own folder, so that mypy takes the installed library and not the sources beside it.
     with session.chdir("tests/typing"):
         session.run("mypy", "--strict", ".")
+
+
+@nox.session(python=LOWEST_PYTHON)
+def generate(session: nox.Session) -> None:
+    """Write the message definitions, the stubs of `aio` and `blocking`, and docs/reference.md."""
+    session.install("-e", ".[test]", "-r", FRAMEWORKS, "grpcio-tools")
+    session.run("python", "proto/generate.py")
+    session.run("python", "-m", "tests.faces.stubs")
+    session.run("python", "-m", "tests.documents.reference")
 
 
 @nox.session(python=LOWEST_PYTHON)
