@@ -99,7 +99,8 @@ def _restore_backup(path: Path) -> str:
 def _has_content(path: Path) -> bool:
     # `Path.exists` hides other errors too, and a file that seems to be missing is replaced.
     try:
-        return path.stat().st_size > 0
+        # On Windows, a folder has no size.
+        return path.stat().st_size > 0 or path.is_dir()
     except FileNotFoundError:
         return False
     except OSError as error:

@@ -16,6 +16,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+WINDOWS_STACK = 3 * 1024 * 1024
+"""Bytes of stack for a query on Windows, where the engine's frames are three times as large. Its default is 1 MiB."""
+
 
 class Program:
     """One query in its context."""
@@ -45,7 +48,10 @@ class Program:
 
 def new_context() -> Any:
     # The package `quickjs` only adds a pool of threads to this module, and takes three times as long to start.
-    return __import__("_quickjs").Context()
+    context = __import__("_quickjs").Context()
+    if sys.platform == "win32":
+        context.set_max_stack_size(WINDOWS_STACK)
+    return context
 
 
 def serve(folder: str, seconds: float, memory: int, patience: float) -> None:
@@ -74,4 +80,11 @@ def serve(folder: str, seconds: float, memory: int, patience: float) -> None:
 
 
 if __name__ == "__main__":
-    serve(*json.loads(sys.argv[1]))
+    if sys.platform == "win32":
+        import threading
+
+        # The main thread's stack is too small.
+        threading.stack_size(2 * WINDOWS_STACK)
+        threading.Thread(target=serve, args=json.loads(sys.argv[1])).start()
+    else:
+        serve(*json.loads(sys.argv[1]))
