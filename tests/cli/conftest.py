@@ -2,13 +2,13 @@
 
 import logging
 import os
-import socket
 import sys
 from contextlib import ExitStack
 
 import pytest
 
 from tests.cli.shell import Server, open_pipe, run
+from tests.support.systems import refusing_port
 
 
 @pytest.fixture(autouse=True)
@@ -63,9 +63,8 @@ def admin(server, monkeypatch):
 
 @pytest.fixture
 def closed_port():
-    with socket.socket() as reserved:
-        reserved.bind(("127.0.0.1", 0))
-        yield reserved.getsockname()[1]
+    with refusing_port() as port:
+        yield port
 
 
 @pytest.fixture

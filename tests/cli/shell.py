@@ -117,10 +117,15 @@ class Result(NamedTuple):
         assert all(text in self.err for text in texts), self.err
 
 
+def text_of(printed):
+    """Return what was printed as text, with the line ends of POSIX."""
+    return printed.decode().replace(os.linesep, "\n")
+
+
 def make_result(code, out, err):
     assert isinstance(code, int)
     assert b"Traceback" not in out + err, out + err
-    return Result(code, out.decode(errors="replace"), err.decode())
+    return Result(code, out.decode(errors="replace"), text_of(err))
 
 
 def call_main(arguments, files):
@@ -204,9 +209,9 @@ class Command(ExitStack):
     def wait_for(self, text, file=None):
         """Wait until standard error, or this file, has shown the text. Return all that it has shown."""
         file = file or self.stderr
-        while text.encode() not in self._output[file]:
+        while text.encode() not in self._output[file].replace(os.linesep.encode(), b"\n"):
             assert self._read(file), self._output
-        return self._output[file].decode()
+        return text_of(self._output[file])
 
     def finish(self):
         for file in self._output:

@@ -1,6 +1,7 @@
 """`trio-extreme demo`: with a repository, with a server, and with neither."""
 
 import os
+import shutil
 import subprocess
 
 import pytest
@@ -8,12 +9,14 @@ import pytest
 from trio_extreme import Connection
 
 # The settings of the person who runs the tests do not matter.
-ISOLATED = {"GIT_CONFIG_GLOBAL": "/dev/null", "GIT_CONFIG_NOSYSTEM": "1"}
+ISOLATED = {"GIT_CONFIG_GLOBAL": os.devnull, "GIT_CONFIG_NOSYSTEM": "1"}
 
 
 @pytest.fixture
 def repository(tmp_path):
     """Return a repository with nine commits, whose bytes can be anything."""
+    if shutil.which("git") is None:
+        pytest.skip("git is not installed")
 
     def git(*arguments, stdin=b""):
         command = ["git", "-C", str(tmp_path), *arguments]

@@ -28,6 +28,7 @@ from tests.embedded.raw_client import (
     write,
 )
 from tests.embedded.web.visiting import get
+from tests.support.systems import WINE
 from trio_extreme.embedded import VERSIONS, open_node
 from trio_extreme.model.values import Credentials
 from trio_extreme.wire import schema
@@ -141,6 +142,7 @@ async def test_refuse_rejects_new_connections_on_both_ports_and_keeps_open_ones(
     assert (await get(node, "/ping")).status == 200
 
 
+@pytest.mark.skipif(WINE, reason="Wine closes a socket in order, even if SO_LINGER asks for a reset")
 async def test_refuse_resets_new_sockets():
     async with open_node() as node:
         raw = await connect_raw_socket(node)

@@ -1,5 +1,6 @@
 """Opening and closing a node, and what a cluster has in common with it."""
 
+import errno
 from contextlib import asynccontextmanager
 from random import Random
 
@@ -71,9 +72,10 @@ async def test_nodes_listen_on_free_ports_until_they_are_closed(open_nodes):
 async def test_a_node_listens_on_the_given_port_unless_it_is_in_use(name):
     async with open_node() as node:
         port = getattr(node, name)
-        with pytest.raises(OSError, match=f"in use.*127.0.0.1:{port}"):
+        with pytest.raises(OSError, match=f"127.0.0.1:{port}") as caught:
             async with open_node(**{name: port}):
                 pass
+        assert caught.value.errno == errno.EADDRINUSE
     async with open_node(**{name: port}) as node:
         assert getattr(node, name) == port
 

@@ -9,6 +9,7 @@ import trio
 from tests.engine.scripting import fail_to_open
 from tests.net.test_tls import server
 from tests.support.peer import ADMIN
+from tests.support.systems import refusing_port
 from trio_extreme.net.transport import connect_tcp
 
 HASTY = ADMIN.replace(host="127.0.0.1", first_attempts=1, identify_timeout=0.2, attempt_timeout=0.5)
@@ -33,7 +34,6 @@ async def test_error_names_the_protocol_of_the_port(handler, hint, nursery):
 
 
 async def test_a_closed_port_is_explained():
-    with trio.socket.socket() as taken:
-        await taken.bind(("127.0.0.1", 0))
+    with refusing_port() as port:
         hint = r"nothing accepts connections there .* is the server up, and its TCP port on\?"
-        await fail_to_open(HASTY.replace(port=taken.getsockname()[1]), connect_tcp, match=hint)
+        await fail_to_open(HASTY.replace(port=port), connect_tcp, match=hint)

@@ -10,6 +10,7 @@ import trio
 
 from examples import sse
 from tests.examples.test_killed import count_orders, wait_for_orders
+from tests.support.systems import needs_signals
 from trio_extreme import NewEvent, open_connection
 from trio_extreme.embedded import open_node
 
@@ -83,6 +84,7 @@ def test_every_example_is_tested():
 
 
 @pytest.mark.parametrize("signum", [signal.SIGINT, signal.SIGTERM])
+@needs_signals
 async def test_the_read_model_ends_quietly_when_it_is_stopped(tmp_path, signum):
     path = tmp_path / "totals.db"
     async with open_node() as node, open_connection(node.settings) as conn:

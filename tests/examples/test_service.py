@@ -22,6 +22,7 @@ from examples.service.accounts import TYPES, Deposited, Overdrawn, Withdrawn, bo
 from examples.service.balances import Balances
 from tests.support.listening import running
 from tests.support.postgres import dsn, postgres
+from tests.support.systems import needs_signals
 from trio_extreme import Aggregates, open_connection
 from trio_extreme.embedded import open_node
 
@@ -100,6 +101,7 @@ async def test_commands_at_the_same_time_never_overdraw(conn):
 
 
 @pytest.mark.long
+@needs_signals
 async def test_by_default_it_needs_no_server_and_no_database(tmp_path):
     async with replica(tmp_path) as service:
         assert (await service.get("/accounts/ana")).status_code == 404

@@ -13,6 +13,7 @@ import trio
 from tests.aggregates.accounts import TYPES, Account, deposit, evolve, withdraw
 from tests.faces.using import PATIENCE, in_face, opened, start, trio_threads, until, wait_until, write
 from tests.support.helpers import new_events
+from tests.support.systems import WINDOWS
 from trio_extreme import ANY, MemoryCheckpoints, NewEvent, aio
 from trio_extreme.faces.thread import State, TrioThread
 
@@ -102,6 +103,7 @@ async def test_each_caller_learns_why_trio_cannot_start_and_the_next_tries_again
     await face.do(conn.close())
 
 
+@pytest.mark.skipif(WINDOWS, reason="Trio needs neither epoll nor kqueue on Windows")
 @in_face
 async def test_without_epoll_the_error_names_the_workers_that_work(face, monkeypatch):
     for name in ("epoll", "kqueue"):

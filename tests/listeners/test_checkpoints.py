@@ -11,6 +11,7 @@ import pytest
 import trio
 
 from tests.sessions.steps import cancelled_at
+from tests.support.systems import WINDOWS, needs_symlinks
 from trio_extreme import (
     ALL,
     CheckpointError,
@@ -130,6 +131,7 @@ def test_a_damaged_text_is_reported(text):
 
 
 @pytest.mark.parametrize("make", [in_file, in_sqlite])
+@needs_symlinks
 async def test_two_stores_on_one_file_cannot_hold_the_same_name(make, path):
     (path.parent / "link").symlink_to(path)
     async with make(path).hold("people"):
@@ -207,6 +209,7 @@ async def test_a_file_that_somebody_else_changes_is_reported(path):
     assert await ours.load("people") == "1@people"
 
 
+@needs_symlinks
 async def test_storing_preserves_a_symlink_and_the_permissions(path):
     link = path.with_name("link")
     link.symlink_to(path.name)
@@ -217,7 +220,7 @@ async def test_storing_preserves_a_symlink_and_the_permissions(path):
         await store.store("people", "2@people")
     assert link.is_symlink()
     assert json.loads(path.read_bytes()) == {"people": "2@people"}
-    assert path.stat().st_mode & 0o777 == 0o600
+    assert path.stat().st_mode & 0o777 == (0o666 if WINDOWS else 0o600)
 
 
 @pytest.mark.parametrize("method", ["replace", "read_bytes"])

@@ -6,11 +6,13 @@ import pytest
 import trio
 
 from tests.support.lost import settle
+from tests.support.systems import WINDOWS
 from tests.tcp.test_session import BareSession
 from trio_extreme.errors import ConnectionLost
 from trio_extreme.wire.framing import FrameBuffer
 
 LARGE = 60_000
+not_on_windows = pytest.mark.skipif(WINDOWS, reason="on Windows, the writer's task sends every request")
 
 
 @pytest.fixture
@@ -26,6 +28,7 @@ async def pair(nursery):
         yield session, theirs
 
 
+@not_on_windows
 async def test_first_request_is_written_at_once_and_the_others_together(pair):
     session, theirs = pair
     for size in (30, 40, 50):
@@ -36,6 +39,7 @@ async def test_first_request_is_written_at_once_and_the_others_together(pair):
     assert len(theirs.recv(1000)) == 90
 
 
+@not_on_windows
 async def test_cancelled_caller_cuts_no_frame(pair):
     session, theirs = pair
     request = session.start(LARGE)

@@ -3,6 +3,7 @@ import os
 import pytest
 
 from tests.embedded.storage.persisting import running_node
+from tests.support.systems import needs_movable_files
 from trio_extreme.embedded import StorageError
 from trio_extreme.embedded.storage import lock
 
@@ -40,6 +41,7 @@ def test_an_unknown_owner_is_not_named(path):
         assert_held(path, "")
 
 
+@needs_movable_files
 def test_a_lock_file_that_is_deleted_between_opening_and_locking_is_created_again(path, monkeypatch):
     def delete_and_lock(descriptor):
         monkeypatch.undo()

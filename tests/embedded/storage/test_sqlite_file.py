@@ -1,6 +1,7 @@
 """Which files a node opens, and how it refuses the others."""
 
 import os
+import re
 import shutil
 import sqlite3
 import subprocess
@@ -13,6 +14,7 @@ import trio
 
 from tests.embedded.raw_client import append, connect_raw, new_event, new_events, read_log, read_stream
 from tests.embedded.storage.persisting import open_file
+from tests.support.systems import WINDOWS, needs_movable_files, needs_symlinks
 from trio_extreme.embedded import StorageError, open_node, run_inline
 from trio_extreme.wire.commands import Command
 
@@ -125,12 +127,16 @@ async def test_a_path_may_be_a_string_or_relative(tmp_path, monkeypatch):
 
 
 def test_a_file_that_another_node_uses_is_refused(path):
-    (path.parent / "link.db").symlink_to(path)
     with open_file(path):
         check_refused(path, f"is in use by another node, process {os.getpid()}: stop that node, or name another file")
-        with pytest.raises(StorageError, match="in use by another node"):
-            log_size(path.parent / "link.db")
     log_size(path)
+
+
+@needs_symlinks
+def test_a_link_to_a_file_that_another_node_uses_is_refused(path):
+    (path.parent / "link.db").symlink_to(path)
+    with open_file(path), pytest.raises(StorageError, match="in use by another node"):
+        log_size(path.parent / "link.db")
 
 
 def test_a_file_with_two_names_is_refused(path):
@@ -197,10 +203,11 @@ def test_a_folder_or_a_path_in_a_missing_folder_is_refused(tmp_path):
     (tmp_path / "folder").mkdir()
     check_refused(tmp_path / "folder", "cannot be written to")
     for path in (tmp_path / "none" / "node.db", tmp_path / "file" / "node.db"):
-        with pytest.raises(StorageError, match=f"{path} cannot be locked .*: name a file in a folder"):
+        with pytest.raises(StorageError, match=f"{re.escape(str(path))} cannot be locked .*: name a file in a folder"):
             log_size(path)
 
 
+@pytest.mark.skipif(WINDOWS, reason="it fails the sync of a folder, which Windows does not have")
 def test_a_full_disk_during_creation_is_reported(tmp_path, monkeypatch):
     def fail(*_):
         raise OSError(28, "No space left on device")
@@ -210,6 +217,7 @@ def test_a_full_disk_during_creation_is_reported(tmp_path, monkeypatch):
         log_size(tmp_path / "node.db")
 
 
+@needs_symlinks
 def test_a_log_that_cannot_be_examined_does_not_count_as_missing(tmp_path):
     (tmp_path / "node.db-wal").symlink_to("node.db-wal")
     with pytest.raises(StorageError, match="db-wal cannot be read"):
@@ -247,6 +255,7 @@ def test_a_write_ahead_log_without_its_file_is_refused(tmp_path, is_empty):
     check_refused(path, "is missing, but its write-ahead log node.db-wal is there: put the file back, or delete")
 
 
+@needs_movable_files
 async def test_a_file_that_is_moved_away_ends_the_node_and_loses_nothing(path):
     elsewhere = path.with_name("elsewhere.db")
     match = "was moved or deleted while the node was using it: put it back and start"
