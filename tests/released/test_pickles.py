@@ -22,7 +22,11 @@ each_release = pytest.mark.parametrize("commit", COMMITS)
 
 @cache
 def stored_by(commit):
-    return json.loads(gzip.decompress((PICKLES / f"{commit}.json.gz").read_bytes()))
+    stored = json.loads(gzip.decompress((PICKLES / f"{commit}.json.gz").read_bytes()))
+    if sys.platform != "win32":
+        return stored
+    # They were written on Linux, and Python on Windows cannot load a `PosixPath`.
+    return {name: entry for name, entry in stored.items() if b"PosixPath" not in base64.b64decode(entry["pickle"])}
 
 
 def load(commit, name):
