@@ -7,6 +7,7 @@ import subprocess
 
 import pytest
 
+from tests.support.systems import needs_sh
 from trio_extreme.cli.shared.output import print_command, quote
 
 ID = "0f9b6a51-7d34-4a1c-9a3e-1f3b1f3a000{}"
@@ -107,6 +108,7 @@ def test_control_characters_do_not_reach_the_terminal(cli, server):
 
 
 @pytest.mark.parametrize("shell", ["/bin/sh", "/bin/bash"])
+@needs_sh
 def test_a_suggested_command_works_with_any_name(shell):
     names = [EVIL, "it's \\ $HOME", "plain", "", "O'; echo x #\t", '-n\n%s \\n `id` "!\n\n', "\n", "\x011", "é\udcff"]
     names += [f"a{char}b" for char in "\u061c\u200f\u2028\u202e\u2067"]
