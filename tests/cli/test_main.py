@@ -1,5 +1,6 @@
 """Behaviour that all commands share: usage, errors and exit codes, passwords, signals and pipes."""
 
+import os
 import signal
 import sys
 import threading
@@ -379,7 +380,7 @@ def test_failed_attempts_are_shown_on_a_terminal(closed_port):
 
 def test_the_installed_script_prints_the_version():
     with Subprocess("--version", program=[Path(sys.executable).parent / "trio-extreme"]) as command:
-        assert command.finish() == (0, f"trio-extreme, version {__version__}\n", "")
+        assert command.finish() == (0, f"trio-extreme, version {__version__}{os.linesep}", "")
 
 
 # --- wrong ports

@@ -1,4 +1,4 @@
-"""Where Windows and macOS differ from Linux. The marks skip a test if the system lacks what it needs."""
+"""Helpers for Windows and macOS. The marks skip a test if the system lacks what it needs."""
 
 import ctypes
 import os

@@ -3,7 +3,7 @@ import os
 import pytest
 
 from tests.embedded.storage.persisting import running_node
-from tests.support.systems import needs_movable_files
+from tests.support.systems import WINDOWS, needs_movable_files
 from trio_extreme.embedded import StorageError
 from trio_extreme.embedded.storage import lock
 
@@ -29,7 +29,8 @@ def test_an_interrupted_attempt_releases_the_lock(path, monkeypatch):
 @pytest.mark.slow
 def test_the_lock_of_a_killed_process_is_taken_over(path):
     with running_node(path) as (process, _):
-        assert_held(path, f", process {process.pid}")
+        # On Windows, the Python of a virtual environment starts the real one as a child.
+        assert_held(path, r", process \d+" if WINDOWS else f", process {process.pid}")
     assert path.with_suffix(".db.lock").exists()
     with lock.locked(path):
         assert_held(path, f", process {os.getpid()}")

@@ -73,7 +73,7 @@ def change(path, *statements):
 
 def kill_while_writing(path):
     command = [sys.executable, "-c", KILLED_WHILE_WRITING, str(path)]
-    assert subprocess.run(command, check=False, cwd=Path(__file__).parents[3]).returncode == -9
+    assert subprocess.run(command, check=False, cwd=Path(__file__).parents[3]).returncode == (9 if WINDOWS else -9)
     assert contents(path.parent).keys() >= {"node.db", "node.db-shm", "node.db-wal"}
 
 
