@@ -99,6 +99,8 @@ def count_orders(variables):
         long(UWSGI),
         long(f"{UWSGI} --threads 4"),
         long(f"{UWSGI} --lazy-apps"),
+        long(f"{UWSGI} --py-call-uwsgi-fork-hooks"),
+        long(f"{UWSGI} --py-call-uwsgi-fork-hooks --threads 4"),
         long("uvicorn web:app --fd {fd}"),
     ],
 )

@@ -67,6 +67,7 @@ def test_a_child_gets_its_own_connection_and_the_parent_keeps_its(run, settings)
 
 
 @needs_fork
+@pytest.mark.skipif(sys.version_info >= (3, 13), reason="Python crashes after such a fork if a thread was idle")
 def test_a_fork_without_hooks_is_noticed(run):
     assert run("fork_without_hooks") == "1 0"
 
