@@ -139,7 +139,7 @@ else:
 
 _former_pickles.install()
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"
 
 __all__ = [
     "ALL",
