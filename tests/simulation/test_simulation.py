@@ -72,7 +72,7 @@ def test_a_good_seed_shows_what_happened_only_when_asked(capsys):
 @pytest.mark.long
 def test_many_seeds_are_run_by_several_processes(capsys):
     assert main(["--seeds", "7", "--jobs", "2"]) == 0
-    assert capsys.readouterr().out.startswith("7 seeds in ")
+    assert capsys.readouterr().out.splitlines()[-1].startswith("7 seeds in ")
     seed = FOUND_BY[BUG]
     assert main(["--minutes", "0", "--at-least", "2", "--first", str(seed), "--bug", BUG]) == 1
     lines = capsys.readouterr().out.splitlines()
