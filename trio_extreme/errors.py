@@ -249,8 +249,8 @@ class ServerError(TrioExtremeError):
 class WrongExpectedVersion(ServerError):
     """The stream does not have the expected version, so nothing was written.
 
-    `actual` is the number of its last event, or -1 if it has none. It is None if the server does not say: 3.9 for an
-    append, servers before 21.10.2 for a delete and later ones if it is 0, all servers for the commit of a transaction.
+    `actual` is the number of its last event, or -1 if it has none. It is None if the server does not say: 3.9 for most
+    appends, servers before 21.10.2 for a delete and later ones if it is 0, all servers for the commit of a transaction.
     For a transaction that was continued by its id, `stream` is empty and `expected` is None.
     """
 

@@ -53,12 +53,15 @@ class Contender(Repeating):
     _guess = int(NO_STREAM)
 
     async def step(self) -> None:
+        events, expected = self.events(), self._expected()
         try:
-            result = await self.client.append(self.stream, self.events(), self._expected())
+            result = await self.client.append(self.stream, events, expected)
             self._guess = result.last
         except WrongExpectedVersion as error:
             self._guess = self._guess + 1 if error.actual is None else error.actual
-            if (error.actual is None) is self.context.node.store.version.says_current_version:
+            # The steps that replace this append find the number on every server.
+            is_replaced = not events and expected == NO_STREAM
+            if (error.actual is None) is (is_replaced or self.context.node.store.version.says_current_version):
                 self.problem(f"was told: {error}, which is not what this server says")
             raise
 
