@@ -34,7 +34,7 @@ INTERNAL = re.compile(
     r"^(tests|benchmarks|examples)/|/(cli|browsing|faces|grpc)/|/copying/(?!copier)|/checkpoint_kit"
     r"|/listeners/(control|follower|lag|parking|reaching|source|transactions|group|partitions/)"
     r"|/checkpoints/(sql\.|callers|driver|loans|postgres_(store|watch)|\w+_(connection|session))"
-    r"|/aggregates/(loading|turns)|/client/probing"
+    r"|/aggregates/(appending|conflicts|loading|outages|turns)|/client/probing"
     r"|/admin/(?!admin\.)|/embedded/(projections/own/|web/projection_pages)|/engine/pipeline|/reading/errand"
 )
 
@@ -158,7 +158,7 @@ def check_async(session: nox.Session, rules: list[int], files: list[str]) -> Non
 
 @nox.session(python=LOWEST_PYTHON)
 def types(session: nox.Session) -> None:
-    session.install("-e", ".[test,check]", "pyright")
+    session.install("-e", ".[test,check]", "django", "pyright")
     session.run("mypy", "trio_extreme", "_trio_extreme_pytest.py", "tests/typing")
     session.run("pyright")
 

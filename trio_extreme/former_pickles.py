@@ -100,8 +100,8 @@ def install() -> None:
         cls.__setstate__ = _setter(upgrade)
     for cls in _GROWN:
         cls.__setstate__ = _set_fields
-    Unsupported.needs_grpc = False
-    GroupConnection.is_of_log = False
+    Unsupported.needs_grpc = False  # pyright: ignore[reportAttributeAccessIssue]
+    GroupConnection.is_of_log = False  # pyright: ignore[reportAttributeAccessIssue]
 
 
 def _find(former: str, homes: list[str], name: str) -> object:

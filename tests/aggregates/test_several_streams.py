@@ -147,7 +147,7 @@ async def test_a_repeat_that_is_stored_between_the_two_reads_is_returned_whole(c
             return await self._reader.__aenter__()
 
         async def __aexit__(self, *error):
-            await self._reader.__aexit__(*error)
+            await self._reader.__aexit__(*error)  # noqa: ASYNC102 - the reader shields itself
 
     def read(stream, **options):
         return Late(read_stream(stream, **options)) if stream == "b" else read_stream(stream, **options)

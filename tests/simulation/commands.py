@@ -217,7 +217,7 @@ class _CommandDay(DayOfElections):
         """Send a command whose function waits for something that comes only after minutes."""
         await trio.sleep(random.uniform(0.5, 2))
         until = trio.current_time() + STALLED + random.uniform(15, 40)
-        command = self._new_command(random.choice(_ACCOUNTS), 1, first=lambda _: trio.sleep_until(until))
+        command = self._new_command(random.choice(_ACCOUNTS), 1, first=lambda _: trio.sleep_until(until))  # noqa: ASYNC105 - it is awaited
         await self._insist(command, random)
 
     async def _queue_slow_functions(self, random: Random) -> None:

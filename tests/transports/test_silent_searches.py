@@ -27,7 +27,7 @@ async def searching(seconds, *, cut_after, version="26.1", **changes):
         async with open_connection(settings, connect=proxy.connect) as conn:
             await conn.append("s", typed("nxn"))
             before_reads(node, search)
-            with trio.fail_after(1000):
+            with trio.fail_after(1000):  # noqa: ASYNC100 - the test waits inside
                 yield node, conn
 
 

@@ -90,7 +90,7 @@ async def _send(conn: Connection, numbers: Mapping[str, int], append: Callable[[
         return _conflict(refusal, numbers, None)
     except OutcomeUnknown as error:
         doubt = error
-    with trio.move_on_at(deadline):
+    with trio.move_on_at(deadline):  # noqa: ASYNC912 - the loop runs at least once
         for _ in range(RESENDS):
             try:
                 return await append()

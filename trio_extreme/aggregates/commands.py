@@ -197,7 +197,7 @@ class Aggregates(Generic[S, E]):
 
     def _check_streams(self, stream: str, others: object) -> dict[str, Aggregates[Any, Any]]:
         """Return the `Aggregates` of each stream of a command."""
-        streams = {validation.check_stream(stream): self}
+        streams: dict[str, Aggregates[Any, Any]] = {validation.check_stream(stream): self}
         if not isinstance(others, Sequence) or not others:
             refuse("others", "a list of at least one pair, as in [(accounts, 'account-ben')]", others)
         for pair in others:
@@ -265,11 +265,11 @@ class Aggregates(Generic[S, E]):
                     return outcome
                 await conflicts.resolve(outcome)
 
-    async def _metadata_for(self, command: _Command) -> object:  # noqa: ASYNC910 - a read follows
+    async def _metadata_for(self, command: _Command) -> object:
         if self._metadata is None and command.cause is None:
-            return command.metadata
+            return command.metadata  # noqa: ASYNC910 - a read follows
         shared = None if self._metadata is None else await _resolve(self._metadata())
-        return merge_metadata(command.metadata, shared, command.cause)
+        return merge_metadata(command.metadata, shared, command.cause)  # noqa: ASYNC910 - as above
 
     def _warn_without_purpose(self, command: _Command, turn: Turn) -> None:
         """Log a repeat that may be another command of the same cause. Nothing shows whether it is."""
@@ -334,7 +334,7 @@ async def _attempt(
     return results
 
 
-async def _recall(  # noqa: ASYNC910 - a stream is read
+async def _recall(
     conn: Connection, parts: Sequence[Part[Any, Any]], conflicts: Conflicts
 ) -> list[Decision[Any, Any]] | Conflict:
     """Return the results of a command whose events are in one of its streams, or a conflict if a read lacks some."""
@@ -347,14 +347,14 @@ async def _recall(  # noqa: ASYNC910 - a stream is read
         found[part] = await part.read(conn, first, last) if part.stored else []
         if len(found[part]) <= last - first:
             # The connection has moved to a node that lags, or the stream has lost events.
-            return Conflict(part.stream, first - 1, last, conflicts.doubt)
+            return Conflict(part.stream, first - 1, last, conflicts.doubt)  # noqa: ASYNC910 - a stream was read
     is_repeat = not any(part.has_sent(events) for part, events in found.items())
     results = []
     for part, events in found.items():
         number = part.history.number
         first, last = part.stored or (number + 1, number)
         results.append(Decision(first, last, None, part.history.take_state(), number, part.decode(events), is_repeat))
-    return results
+    return results  # noqa: ASYNC910 - as above
 
 
 def _check_version(history: History[S, E], expected: int) -> None:

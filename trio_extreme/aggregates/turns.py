@@ -121,7 +121,8 @@ class Turn:
 
     def refuse_cycle(self) -> None:
         """Raise `RuntimeError` if this call would wait for itself."""
-        chains, seen = [[self]], set()
+        chains: list[list[Turn]] = [[self]]
+        seen = set()
         while chains:
             chain = chains.pop()
             for turn in chain[-1].find_blockers():

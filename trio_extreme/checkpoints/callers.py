@@ -25,6 +25,7 @@ class Caller(Protocol):
 
     def visit(self, function: Callable[[], Awaitable[Any]], *, is_concurrent: bool = False) -> Awaitable[Any]:
         """Await a function where the caller is. If it is concurrent, blocking code runs it in a worker thread."""
+        ...
 
 
 current_caller: ContextVar[Any] = ContextVar("current_call")

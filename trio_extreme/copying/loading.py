@@ -82,7 +82,8 @@ class GroupLoader:
         with suppress(GroupNotFound):
             await retry(self._conn.delete_persistent, group.stream, group.name)
         # A server may answer before it has deleted them, and would then delete what is restored.
-        with trio.move_on_after(_PATIENCE), waiting_for(f"the target to delete the streams of {group}"):
+        awaited = f"the target to delete the streams of {group}"
+        with trio.move_on_after(_PATIENCE), waiting_for(awaited):  # noqa: ASYNC912 - there are two streams
             for stream in map(group.own_stream, ("checkpoint", "parked")):
                 while await self._target.last_number(stream) is not None:  # noqa: ASYNC110 - nothing announces it
                     await trio.sleep(_POLL)

@@ -63,12 +63,12 @@ class _Steps:
             last = await self._find_hidden_end() if is_deleted else NO_STREAM.value
             if last == NO_STREAM:
                 if accepted is not None and server == self._current.servers:
-                    return WriteResult(0, last, accepted.position)
+                    return WriteResult(0, last, accepted.position)  # noqa: ASYNC910 - the refusal was waited for
                 accepted = await self._pass_through_log(is_deleted=is_deleted)
                 server = self._current.servers
             # Twice, because somebody may have recreated the stream between the probe and the question for its number.
             elif last == earlier and (revived := await self._revive(last)):
-                return revived
+                return revived  # noqa: ASYNC910 - as above
             earlier, probe = last, self._empty(self._stream, STREAM_EXISTS)
 
     async def _find_hidden_end(self) -> int:

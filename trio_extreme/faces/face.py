@@ -188,6 +188,7 @@ class Observer(Protocol):
 
     def around(self, receive: Callable[[], Coroutine[Any, Any, Any]]) -> Coroutine[Any, Any, Any]:
         """Note that the next item is requested, and return a coroutine that receives it with this function."""
+        ...
 
     def close(self, error: BaseException | None) -> None:
         """Note the end of the block."""

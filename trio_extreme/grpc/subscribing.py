@@ -261,7 +261,7 @@ class IndexFeed(Feed):
     to the log until the next event of the index comes. Unlike a read, such a search reports its progress.
     """
 
-    filter: Filter
+    filter: Filter  # pyright: ignore[reportIncompatibleVariableOverride]
     # The filter for the log while it stands in for the index.
     _gap_filter: Filter | None = None
 

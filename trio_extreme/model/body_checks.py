@@ -45,7 +45,7 @@ def values_of(record: Any) -> Mapping[str, Any]:
 def _names_in(cls: Any) -> tuple[tuple[str, ...], bool]:
     """Return the names of the fields of a class, and whether it is a pydantic model."""
     if issubclass(cls, tuple):
-        return cls._fields, False
+        return cls._fields, False  # pyright: ignore[reportAttributeAccessIssue]
     return (tuple(field.name for field in fields(cls)), False) if is_dataclass(cls) else (tuple(cls.model_fields), True)
 
 

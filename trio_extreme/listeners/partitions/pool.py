@@ -76,7 +76,7 @@ class Pool:
                 await self._turns.acquire()
             try:
                 return self._take_idle() or await self._nursery.start(self._keep_open)
-            except BaseException as error:
+            except BaseException as error:  # noqa: ASYNC103 - only a refusal is not raised again
                 if not isinstance(error, DatabaseUnavailable) or not self._open:
                     self._turns.release()
                     raise

@@ -161,7 +161,7 @@ def _start(folder: Path) -> subprocess.Popen[bytes]:
     # Without `site` it starts faster.
     command = [sys.executable, "-I", "-S", str(Path(__file__).with_name("worker.py")), arguments]
     pipe = subprocess.PIPE
-    return subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=subprocess.DEVNULL, **_APART)  # noqa: S603 - our own program
+    return subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=subprocess.DEVNULL, text=False, **_APART)  # noqa: S603 - our own program
 
 
 def _talk(process: subprocess.Popen[bytes], request: bytes) -> list[bytes]:
