@@ -4,14 +4,11 @@ import importlib as _importlib
 import typing as _typing
 
 from trio_extreme import former_pickles as _former_pickles
-from trio_extreme.admin.admin import Admin, open_admin
 from trio_extreme.admin.details import ProjectionDetails, UserDetails
 from trio_extreme.aggregates.commands import Aggregates, Decision
 from trio_extreme.aggregates.event_types import EventTypes
 from trio_extreme.checkpoints.base import Checkpoints, MemoryCheckpoints
-from trio_extreme.checkpoints.file import FileCheckpoints
 from trio_extreme.checkpoints.postgres import PostgresCheckpoints, PostgresTransaction
-from trio_extreme.checkpoints.sqlite import SqliteCheckpoints, SqliteTransaction
 from trio_extreme.client.connection import Connection, open_connection
 from trio_extreme.client.transaction import Transaction
 from trio_extreme.engine.changes import ChangeIterator
@@ -122,19 +119,28 @@ from trio_extreme.reading.readers import Batches, LogReader, StreamReader
 from trio_extreme.reading.subscription import Subscription, WithNotices
 
 if _typing.TYPE_CHECKING:
+    from trio_extreme.admin.admin import Admin, open_admin
+    from trio_extreme.checkpoints.file import FileCheckpoints
+    from trio_extreme.checkpoints.sqlite import SqliteCheckpoints, SqliteTransaction
     from trio_extreme.copying import Copier, CopyStatus, Difference, find_differences, open_copier
 else:
-    # Few programs copy a server, and the others need not spend time and memory on loading that code.
-    _OF_COPYING = ("Copier", "CopyStatus", "Difference", "find_differences", "open_copier")
+    # Many programs use none of these, and need not spend time and memory on loading them and sqlite3.
+    _LOADED_LATER = {
+        **dict.fromkeys(("Admin", "open_admin"), "admin.admin"),
+        "FileCheckpoints": "checkpoints.file",
+        **dict.fromkeys(("SqliteCheckpoints", "SqliteTransaction"), "checkpoints.sqlite"),
+        **dict.fromkeys(("Copier", "CopyStatus", "Difference", "find_differences", "open_copier"), "copying"),
+    }
 
     def __getattr__(name: str) -> object:
-        if name != "copying" and name not in _OF_COPYING:
+        if name == "copying":
+            return _importlib.import_module("trio_extreme.copying")
+        if name not in _LOADED_LATER:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        copying = _importlib.import_module("trio_extreme.copying")
-        return copying if name == "copying" else getattr(copying, name)
+        return getattr(_importlib.import_module(f"trio_extreme.{_LOADED_LATER[name]}"), name)
 
     def __dir__() -> list[str]:
-        return sorted({*globals(), *_OF_COPYING})
+        return sorted({*globals(), *_LOADED_LATER})
 
 
 _former_pickles.install()

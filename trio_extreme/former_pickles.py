@@ -14,11 +14,8 @@ from importlib import import_module
 from types import ModuleType
 from typing import Any
 
-from trio_extreme.admin.admin import Admin
 from trio_extreme.aggregates.commands import Decision
-from trio_extreme.checkpoints.file import FileCheckpoints
 from trio_extreme.checkpoints.postgres import PostgresCheckpoints
-from trio_extreme.checkpoints.sqlite import SqliteCheckpoints
 from trio_extreme.errors import Unsupported
 from trio_extreme.listeners.handlers import Handlers, ignore
 from trio_extreme.listeners.status import ListenerStatus
@@ -109,6 +106,8 @@ def _find(former: str, homes: list[str], name: str) -> object:
     if not name.startswith("__"):
         for home in homes:
             if name in (names := vars(import_module(f"trio_extreme.{home}"))):
+                if name in _UPGRADES_OF_MOVED:
+                    names[name].__setstate__ = _setter(_UPGRADES_OF_MOVED[name])
                 return names[name]
         if name in _GONE:
             return _GONE[name]
@@ -128,21 +127,21 @@ def _set_fields(self: Any, values: list[object]) -> None:
         object.__setattr__(self, field.name, values[index] if index < len(values) else field.default)
 
 
-def _upgrade_admin(admin: Admin, state: dict[str, Any]) -> None:
+def _upgrade_admin(admin: Any, state: dict[str, Any]) -> None:
     if isinstance(state.get("_sender"), _Remains):
         state = state["_sender"].state
     if "_settings" in state:
-        Admin.__init__(admin, state["_settings"], state["_connect"])
+        admin.__init__(state["_settings"], state["_connect"])
 
 
-def _upgrade_file(store: FileCheckpoints, state: dict[str, Any]) -> None:
+def _upgrade_file(store: Any, state: dict[str, Any]) -> None:
     if isinstance(state.get("_file_lock"), _Remains | None):
-        FileCheckpoints.__init__(store, state["_path"], run_sync=state["_run_sync"])
+        store.__init__(state["_path"], run_sync=state["_run_sync"])
 
 
-def _upgrade_sqlite(store: SqliteCheckpoints, state: dict[str, Any]) -> None:
+def _upgrade_sqlite(store: Any, state: dict[str, Any]) -> None:
     if "_holders" not in state:
-        SqliteCheckpoints.__init__(store, state["_path"], setup=state["_setup"], run_sync=state["_run_sync"])
+        store.__init__(state["_path"], setup=state["_setup"], run_sync=state["_run_sync"])
 
 
 def _upgrade_postgres(store: PostgresCheckpoints, state: dict[str, Any]) -> None:
@@ -166,9 +165,9 @@ def _upgrade_handlers(handlers: Handlers, state: dict[str, Any]) -> None:
 
 
 _UPGRADES: dict[Any, Callable[[Any, dict[str, Any]], None]] = {
-    Admin: _upgrade_admin,
-    FileCheckpoints: _upgrade_file,
     Handlers: _upgrade_handlers,
     PostgresCheckpoints: _upgrade_postgres,
-    SqliteCheckpoints: _upgrade_sqlite,
 }
+
+_UPGRADES_OF_MOVED = {"Admin": _upgrade_admin, "FileCheckpoints": _upgrade_file, "SqliteCheckpoints": _upgrade_sqlite}
+"""These classes are not loaded with the package. Only pickles that name a former module need their upgrade."""

@@ -40,6 +40,15 @@ def test_the_code_for_copies_is_loaded_when_it_is_used():
     assert ran.stdout.split() == ["False", "True", "True", "False"]
 
 
+def test_admin_and_the_stores_in_files_are_loaded_when_they_are_used():
+    program = (
+        "import sys, trio_extreme; print(*sorted({'sqlite3', 'trio_extreme.admin.admin'} & sys.modules.keys())); "
+        "from trio_extreme import *; print(Admin.__name__, FileCheckpoints.__name__, SqliteTransaction.__name__)"
+    )
+    ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert ran.stdout.splitlines() == ["", "Admin FileCheckpoints SqliteTransaction"]
+
+
 USES = {
     "click": "from trio_extreme.cli import main; main(['--version'])",
     "django": "from trio_extreme.checkpoints.django import DjangoCheckpoints; DjangoCheckpoints()",

@@ -54,7 +54,9 @@ def run(source, folder, *arguments):
         "import sys, pytest; status = pytest.main(sys.argv[1:]); "
         "print('imported', *sorted({'trio', 'google.protobuf', 'trio_extreme'} & sys.modules.keys())); sys.exit(status)"
     )
-    command = [sys.executable, "-c", program, "-p", "no:cacheprovider", "-W", "error", *arguments, "test_orders.py"]
+    # Where pytest-asyncio is installed, it warns that this project does not configure it.
+    options = ["-p", "no:cacheprovider", "-p", "no:asyncio", "-W", "error"]
+    command = [sys.executable, "-c", program, *options, *arguments, "test_orders.py"]
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, check=False, encoding="utf-8")
 

@@ -12,7 +12,6 @@ import trio
 from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.driver_session import DriverSession, leaves_of
 from trio_extreme.checkpoints.drivers import Connection, Database
-from trio_extreme.checkpoints.plain_session import open_plain_session
 from trio_extreme.checkpoints.postgres_session import PostgresSession
 from trio_extreme.checkpoints.postgres_tables import Memory, Table
 from trio_extreme.checkpoints.sql import Db, Session, SqlCheckpoints
@@ -79,7 +78,11 @@ class PostgresStore(SqlCheckpoints[Db]):
             await trio.sleep(_RETRY_DELAY)
 
     def _open(self, name: str) -> AbstractAsyncContextManager[Session]:
-        return self._open_session(name) if self._is_postgres else open_plain_session(name, self, self._database)
+        if self._is_postgres:
+            return self._open_session(name)
+        from trio_extreme.checkpoints.plain_session import open_plain_session  # noqa: PLC0415 - it loads sqlite3
+
+        return open_plain_session(name, self, self._database)
 
     @asynccontextmanager
     async def _open_session(self, name: str, *, is_concurrent: bool = False) -> AsyncIterator[PostgresSession]:

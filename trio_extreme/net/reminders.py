@@ -26,7 +26,8 @@ class Reminder:
     def take(self) -> bool:
         """Return whether a reminder is due, and if so, schedule the next one."""
         now = trio.current_time()
-        if now < self.due:
+        # A sum of many sleeps can miss the time by a rounding error.
+        if now < self.due - 1e-6:
             return False
         self.due = now + min(self.waited, _LONGEST_INTERVAL)
         return True
