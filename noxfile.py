@@ -158,7 +158,7 @@ def check_async(session: nox.Session, rules: list[int], files: list[str]) -> Non
 
 @nox.session(python=LOWEST_PYTHON)
 def types(session: nox.Session) -> None:
-    session.install("-e", ".[test,check]", "django", "pyright")
+    session.install("-e", ".[test,check]", "pyright")
     session.run("mypy", "trio_extreme", "_trio_extreme_pytest.py", "tests/typing")
     session.run("pyright")
 

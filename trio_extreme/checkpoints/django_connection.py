@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from django.db import InterfaceError, connections, transaction
+from django.db import InterfaceError, connections, transaction  # pyright: ignore[reportMissingImports]
 
 from trio_extreme.checkpoints import drivers
 from trio_extreme.checkpoints.drivers import Result, Status

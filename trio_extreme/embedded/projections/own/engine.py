@@ -39,12 +39,8 @@ _LONGEST_REASON = 2000
 _FRAME = re.compile(r"<input>:(\d{1,9}):(\d{1,9})\)?\n(?!    at parse \(native\))")
 """The line and column of a frame in a stack trace. One above `JSON.parse` has a place in the JSON instead."""
 
-# In a session or group of its own, the process does not get the Ctrl-C that is meant for the node.
-_APART: dict[str, Any]
-if sys.platform == "win32":
-    _APART = {"creationflags": subprocess.CREATE_NEW_PROCESS_GROUP}
-else:
-    _APART = {"start_new_session": True}
+_OWN_GROUP: int = getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0)
+"""Windows has this flag instead of sessions."""
 
 
 class Program(NamedTuple):
@@ -161,7 +157,10 @@ def _start(folder: Path) -> subprocess.Popen[bytes]:
     # Without `site` it starts faster.
     command = [sys.executable, "-I", "-S", str(Path(__file__).with_name("worker.py")), arguments]
     pipe = subprocess.PIPE
-    return subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=subprocess.DEVNULL, text=False, **_APART)  # noqa: S603 - our own program
+    # In a session or group of its own, it does not get the Ctrl-C that is meant for the node.
+    return subprocess.Popen(  # noqa: S603 - our own program
+        command, stdin=pipe, stdout=pipe, stderr=subprocess.DEVNULL, start_new_session=True, creationflags=_OWN_GROUP
+    )
 
 
 def _talk(process: subprocess.Popen[bytes], request: bytes) -> list[bytes]:
