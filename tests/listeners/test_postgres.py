@@ -17,7 +17,7 @@ from tests.listeners.models import ROOT, AlchemyModel, PostgresModel, until
 from tests.sessions.steps import TCP
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
-from tests.support.postgres import PASSWORD, query
+from tests.support.postgres import PASSWORD, query, running_postgres
 from trio_extreme import CheckpointError, InvalidArgument, ListenerState, Park, PostgresCheckpoints, Skip
 from trio_extreme.checkpoints import DatabaseUnavailable
 from trio_extreme.embedded import open_node
@@ -447,8 +447,10 @@ def test_the_benchmark_counts_each_event_on_both_sides(dsn):
 
 @needs_server
 @pytest.mark.long
-def test_typed_handlers_are_four_times_as_fast_in_batches(dsn):
-    _, shared = compare(dsn, [ALONE, SHARED], rounds=5)
+def test_typed_handlers_are_four_times_as_fast_in_batches():
+    # A batch saves commits. The other tests' server does not sync them, and there plain psycopg gains only threefold.
+    with running_postgres(fsync=True) as server:
+        _, shared = compare(server.dsn, [ALONE, SHARED], rounds=5)
     assert float(shared.split(" | ")[-1].split()[0]) >= 4
 
 
