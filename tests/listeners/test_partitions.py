@@ -524,3 +524,19 @@ async def test_waits_are_named(shop, caplog, monkeypatch):
             await until(lambda: words in caplog.text)  # noqa: B023 - it is called at once
         await until(lambda: "for resume()" in caplog.text)
         assert listener.status.stalled_since is not None
+
+
+@pytest.mark.parametrize("size", [20, 3])
+async def test_partitions_work_behind_pgbouncer_even_if_it_has_too_few_sessions(shop, pgbouncer, size):
+    """PgBouncer does not refuse a further client. It lets it log in, and holds back its first statement."""
+
+    async def handle(event, db):
+        await record(event, db)
+        await trio.sleep(0.02)
+
+    store = PostgresCheckpoints(pgbouncer("session", default_pool_size=size), setup=SETUP)
+    listener = shop.listener(handle, checkpoints=store)
+    await shop.write()
+    with trio.fail_after(60):
+        async with running(listener):
+            await shop.check(listener)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from math import inf
+from typing import cast
 
 import trio
 
@@ -21,7 +23,11 @@ def is_deadlock(error: DatabaseUnavailable) -> bool:
 
 
 class Pool:
-    """Opens up to `limit` connections, as they are needed. Each stays open in a task of the nursery, until `close`."""
+    """Opens up to `limit` connections, as they are needed. Each stays open in a task of the nursery, until `close`.
+
+    A borrower takes the first connection that is free, and not the one that is opened for it. Behind a full PgBouncer,
+    that one would wait for as long as the others stay open.
+    """
 
     def __init__(
         self,
@@ -34,11 +40,14 @@ class Pool:
         self._nursery = nursery
         self._open_session = open_session
         self._adopt = adopt
-        self._turns = trio.Semaphore(limit)
+        self._limit = limit
         # For each connection, the event that closes it.
         self._open: dict[PostgresSession, trio.Event] = {}
-        self._idle: list[PostgresSession] = []
+        self._opening = 0
+        # The idle connections. An error is sent only to a borrower that waits.
+        self._hand_over, self._idle = trio.open_memory_channel[PostgresSession | Exception](inf)
         self._refusals = Outage(who, "a further connection, and goes on with fewer")
+        self._is_closed = False
 
     @asynccontextmanager
     async def borrow(self) -> AsyncIterator[PostgresSession]:
@@ -52,54 +61,70 @@ class Pool:
             raise
         finally:
             if is_usable:
-                self._idle.append(session)
+                self._hand_over.send_nowait(session)
             else:
                 self._close(session)
-            self._turns.release()
+                self._grow()
 
     def shrink(self, size: int) -> None:
         """Close idle connections while there are more than this many."""
-        while self._idle and len(self._open) > size:
-            self._close(self._idle.pop(0))
+        with suppress(trio.WouldBlock):
+            while len(self._open) > size:
+                self._close(cast("PostgresSession", self._idle.receive_nowait()))
 
     def close(self) -> None:
         """Close all connections, none of which may be in use."""
+        self._is_closed = True
         for session in list(self._open):
             self._close(session)
 
+    @property
+    def _waiting(self) -> int:
+        return self._idle.statistics().tasks_waiting_receive
+
     async def _take(self) -> PostgresSession:
         while True:
-            # `acquire` always lets other tasks run first, which waiting for the database does anyway.
+            # `receive` always lets other tasks run first, which waiting for the database does anyway.
             try:
-                self._turns.acquire_nowait()
+                session = self._idle.receive_nowait()
             except trio.WouldBlock:
-                await self._turns.acquire()
-            try:
-                return self._take_idle() or await self._nursery.start(self._keep_open)
-            except BaseException as error:  # noqa: ASYNC103 - only a refusal is not raised again
-                if not isinstance(error, DatabaseUnavailable) or not self._open:
-                    self._turns.release()
-                    raise
-                self._refusals.note(error)
-                self._nursery.start_soon(self._release_later)
-
-    def _take_idle(self) -> PostgresSession | None:
-        while self._idle:
-            session = self._idle.pop()
+                self._grow(coming=1)
+                session = await self._idle.receive()
+            if isinstance(session, Exception):
+                raise session
             if not session.is_lost:
                 return session
             self._close(session)
-        return None
 
-    async def _release_later(self) -> None:
-        await trio.sleep(_REFUSAL_DELAY)
-        self._turns.release()
+    def _grow(self, coming: int = 0) -> None:
+        """Begin to open a connection for each borrower that waits or is about to, as far as the limit allows."""
+        while self._opening < min(self._waiting + coming, self._limit - len(self._open)):
+            self._opening += 1
+            self._nursery.start_soon(self._add)
 
-    async def _keep_open(self, task_status: trio.TaskStatus[PostgresSession]) -> None:
+    async def _add(self) -> None:
+        try:
+            await self._nursery.start(self._keep_open)
+        except Exception as error:  # noqa: BLE001 - a borrower raises it
+            self._opening -= 1
+            if isinstance(error, DatabaseUnavailable) and self._open:
+                self._refusals.note(error)
+                self._limit -= 1
+                await trio.sleep(_REFUSAL_DELAY)
+                self._limit += 1
+            elif self._waiting:
+                self._hand_over.send_nowait(error)
+            self._grow()
+
+    async def _keep_open(self, task_status: trio.TaskStatus[None]) -> None:
         async with self._open_session() as session:
             await self._adopt(session)
+            task_status.started()
+            if self._is_closed:
+                return
+            self._opening -= 1
             closing = self._open[session] = trio.Event()
-            task_status.started(session)
+            self._hand_over.send_nowait(session)
             # A cancelled handler still has to roll back.
             with trio.CancelScope(shield=True):
                 await closing.wait()

@@ -51,6 +51,7 @@ class PartitionRow(TransactionalCheckpoints[Any]):
     def new_progress(self) -> TransactionalProgress:
         source = self.options.source
         progress = TransactionalProgress(self, self.options.name, source.stream, source.filter)
+        progress.handling = "its handler of {}, or for a connection or a lock that its transaction needs"
         progress.waits.who = f"partition {self.number} of {progress.waits.who}"
         return progress
 
