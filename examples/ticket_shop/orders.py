@@ -53,7 +53,7 @@ async def expire_holds() -> None:
         for seat, order in await asyncio.to_thread(query, "SELECT seat, id FROM orders WHERE until < ?", time.time()):
             try:
                 await seats.decide(f"seat-{seat}", partial(domain.expire, order))
-            except Exception:
+            except Exception:  # One seat must not stop the deadlines of the others.
                 logging.getLogger(__name__).exception("order %s has not expired yet", order)
         await asyncio.sleep(1)
 

@@ -175,7 +175,7 @@ def wait_readable(file):
         while not PeekNamedPipe(get_osfhandle(file.fileno()))[0]:
             if time.monotonic() > deadline:
                 return False
-            time.sleep(0.005)
+            time.sleep(0.005)  # A pipe on Windows can only be polled.
     return True
 
 
