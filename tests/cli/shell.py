@@ -17,7 +17,8 @@ from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from tempfile import TemporaryFile
-from threading import Thread
+from threading import Event, Lock, Thread
+from types import SimpleNamespace
 from typing import NamedTuple
 from unittest.mock import patch
 
@@ -128,6 +129,32 @@ def make_result(code, out, err):
     return Result(code, out.decode(errors="replace"), text_of(err))
 
 
+@contextmanager
+def ending_writes():
+    """Let no write of the command outlast the block.
+
+    An interrupted command abandons its writing thread. No exit ends that thread here, and descriptor 1 soon belongs to
+    the next command.
+    """
+    writing, ended = Lock(), Event()
+
+    async def run_sync(write, **options):
+        def write_unless_ended():
+            with writing:
+                if not ended.is_set():
+                    write()
+
+        await trio.to_thread.run_sync(write_unless_ended, **options)
+
+    guarded = SimpleNamespace(to_thread=SimpleNamespace(run_sync=run_sync))
+    try:
+        with patch("trio_extreme.cli.shared.output.trio", guarded):
+            yield
+    finally:
+        with writing:
+            ended.set()
+
+
 def call_main(arguments, files):
     """Run the command line in this thread with these files as descriptors 0 to 2, and return its exit code."""
     with ExitStack() as stack:
@@ -137,7 +164,7 @@ def call_main(arguments, files):
             os.dup2(files[number].fileno(), number)
             stream = os.fdopen(number, "w" if number else "r", encoding="utf-8", closefd=False)
             stack.enter_context(patch.object(sys, name, stack.enter_context(stream)))
-        with pytest.raises(SystemExit) as ended:
+        with ending_writes(), pytest.raises(SystemExit) as ended:
             main(arguments)
     return ended.value.code
 

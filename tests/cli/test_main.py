@@ -12,10 +12,11 @@ import click
 import pytest
 import trio
 
-from tests.cli.shell import PROGRAM, InThread, Subprocess, run, run_on_terminal
+from tests.cli.shell import PROGRAM, TIMEOUT, InThread, Subprocess, run, run_on_terminal
 from tests.support.systems import needs_sh, needs_signals
 from trio_extreme import Connection, NewEvent, __version__, errors
 from trio_extreme.cli.root import commands
+from trio_extreme.cli.shared import output
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.cli.shared.explaining import explain
 from trio_extreme.cli.shared.target import PROBE_AFTER, Target
@@ -426,3 +427,23 @@ def test_a_web_interface_that_ignores_frames_is_recognised(monkeypatch):
         web.shutdown()
     assert time.monotonic() - before + PROBE_AFTER < 4
     result.assert_fails(3, "is the web interface of a server")
+
+
+def test_a_write_that_a_command_in_a_thread_abandons_does_not_reach_the_next_command(server, monkeypatch):
+    server.append("people", NewEvent("born", b"late"))
+    write_some, has_written = output._write_some, threading.Event()
+
+    def write_late(data):
+        output.notice("writing")
+        time.sleep(0.3)  # A loaded machine, on which the thread does not run while the command ends.
+        try:
+            return write_some(data)
+        finally:
+            has_written.set()
+
+    monkeypatch.setattr(output, "_write_some", write_late)
+    with InThread("read people --raw") as command:
+        command.wait_for("writing")
+        command.interrupt()
+    monkeypatch.setattr(click.Command, "main", lambda *_, **__: sys.exit(0 if has_written.wait(TIMEOUT) else 1))
+    assert run() == (0, "", "")
