@@ -1,6 +1,7 @@
 """Atomic appends that would harm a server: the node suffers as one does, and the client refuses them."""
 
 import pytest
+from google.protobuf.json_format import ParseDict
 
 from tests.grpc.client import open_client
 from tests.support.grpc_nodes import open_over_grpc, types_in
@@ -13,12 +14,12 @@ APART = [("ß", "SS"), ("ß", "ẞ"), ("\u1fb3", "\u0391\u0399"), ("k", "\u212a"
 
 
 async def append_unchecked(node, *streams, properties=None):
-    schema = {"format": "SCHEMA_FORMAT_BYTES", "name": "x"}
+    fields = {"schema": {"format": "SCHEMA_FORMAT_BYTES", "name": "x"}, "properties": properties or {}}
     async with open_client(node, "admin:changeit") as client:
         call = client.call("StreamsService/AppendRecords")
-        await call.send(
-            {"records": [{"stream": one, "schema": schema, "properties": properties} for one in streams]}, end=True
-        )
+        # The constructors of protobuf 4.22 take no dictionaries as the values of a map.
+        request = ParseDict({"records": [{"stream": one, **fields} for one in streams]}, call.method.request())
+        await call.send({"records": request.records}, end=True)
         await call.ended.wait()
     assert call.code == "OK"
 
@@ -41,9 +42,9 @@ async def test_names_that_the_server_keeps_apart_are_written():
 
 @pytest.mark.parametrize("in_list", [False, True])
 async def test_a_nested_empty_key_makes_the_log_unreadable(in_list):
-    value = {"struct_value": {"fields": {"": {"string_value": "x"}}}}
+    value = {"": "x"}
     async with open_over_grpc() as (node, conn):
-        await append_unchecked(node, "s", properties={"a": {"list_value": {"values": [value]}} if in_list else value})
+        await append_unchecked(node, "s", properties={"a": [value] if in_list else value})
         for reader in (conn.read_stream("s"), conn.read_all()):
             with pytest.raises(ServerError, match="Exception was thrown by handler"):
                 _ = [event async for event in reader]
