@@ -233,7 +233,7 @@ def compare(session: nox.Session) -> None:
 @nox.session(python=LOWEST_PYTHON)
 def figures(session: nox.Session) -> None:
     """Measure everything in docs/benchmarks.md again, and write the results there. The machine should be idle."""
-    session.install("-e", ".[test]")
+    session.install("-e", ".[test]", "-r", FRAMEWORKS)
     install_peers(session)
     session.run("python", "-m", "benchmarks.publish", *session.posargs)
 
