@@ -15,6 +15,7 @@ from tests.faces.using import AIO, wait_until
 from tests.listeners.drivers import ALCHEMY, DRIVERS, LENDING, each_driver, inserting, replicas
 from tests.listeners.models import ROWS, SETUP, blocks_of
 from tests.support.helpers import new_events
+from tests.support.leaks import sockets_to
 from tests.support.postgres import PASSWORD, find_programs, query
 from trio_extreme import STOP, CheckpointError, InvalidArgument, ListenerState, Park, Skip, blocking
 from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints
@@ -453,6 +454,32 @@ def test_cancelling_ends_a_long_statement_and_the_session(driver, start, shop):
     replica.stop()
     wait_until(lambda: not shop.query(f"SELECT {OTHERS}"))
     assert (shop.rows(), replica.error) == ([], None)
+
+
+@each_driver("own-blocking", "django")
+def test_a_login_that_has_begun_does_not_outlast_its_listener(driver, start, postgres, monkeypatch):
+    # A busy machine may need more than the usual second.
+    monkeypatch.setattr("trio_extreme.checkpoints.drivers.CANCEL_TIME", 30)
+    postgres.freeze()
+    replica = start()
+    replica.until(lambda: sockets_to(postgres.port))
+    thawing = threading.Timer(0.3, postgres.thaw)
+    thawing.start()
+    replica.stop()
+    left = sockets_to(postgres.port)
+    thawing.join()
+    assert (left, replica.error) == (set(), None)
+
+
+@each_driver("own-aio")
+def test_a_login_that_hangs_does_not_hold_up_cancelling_and_is_closed_later(driver, start, postgres):
+    postgres.freeze()
+    replica = start(timeout=1000)
+    replica.until(lambda: sockets_to(postgres.port))
+    replica.stop()
+    postgres.thaw()
+    wait_until(lambda: not sockets_to(postgres.port))
+    assert replica.error is None
 
 
 # --- addresses

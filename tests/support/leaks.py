@@ -31,6 +31,12 @@ def tasks_below(task):
             yield from tasks_below(child)
 
 
+def sockets_to(port):
+    """Return those of `open_sockets` that are connected to this port of IPv4."""
+    rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
+    return open_sockets() & {f"socket:[{row[9]}]" for row in rows if row[2].endswith(f":{port:04X}")}
+
+
 def open_sockets():
     """Return the open sockets of this process, or none on systems without /proc."""
     if not FILE_DESCRIPTORS.exists():

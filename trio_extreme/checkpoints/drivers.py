@@ -34,7 +34,7 @@ T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 CANCEL_TIME = 1.0
-"""Seconds for the server to cancel a statement. After that the connection is cut."""
+"""Seconds for the server to cancel a statement, before the connection is cut, or to end a cancelled login."""
 _CANCEL_DELAY = 0.05
 
 _TIMEOUTS_PER_LOGIN = 3
@@ -82,13 +82,15 @@ class Database(ABC):
     async def connect(self, login: Job[Connection] | None = None) -> Connection:
         """Connect. Raises `DatabaseUnavailable`, or `CheckpointError` if the first connection is refused for good."""
         login = login or await self.begin_login()
+        began = trio.current_time()
         try:
             with trio.move_on_after(_TIMEOUTS_PER_LOGIN * self.timeout if self.has_framework else inf):
                 await login.done.wait()
-                return login.result()
         except BaseException:
-            login.abandon(Connection.close_soon)
+            await _discard(login, began + CANCEL_TIME)  # noqa: ASYNC102 - it is shielded
             raise
+        if login.done.is_set():
+            return login.result()
         login.abandon(Connection.close_soon)
         raise Unreachable(f"{self.title} cannot be reached: it does not answer the login")
 
@@ -266,6 +268,20 @@ class Connection(ABC):
         finally:
             if self._socket is not None:
                 self._socket.close()
+
+
+async def _discard(login: Job[Connection], deadline: float) -> None:
+    """Close the connection of a login that nobody needs any more, without waiting for it beyond the deadline.
+
+    A driver's login cannot be interrupted. One that hangs is closed whenever it ends.
+    """
+    with trio.CancelScope(deadline=deadline, shield=True):
+        await login.done.wait()
+    if not login.done.is_set():
+        login.abandon(Connection.close_soon)
+        return
+    with suppress(CheckpointError):
+        await login.result().close()
 
 
 def _pid_of(driver: Any) -> int:
