@@ -146,6 +146,8 @@ async def test_refused_retry_of_a_hard_delete_raises_outcome_unknown(kind, write
 @each_delete
 async def test_wrong_version_stands_for_a_hard_delete(kind, write):
     """The stream is not hard-deleted, so no attempt was executed."""
+    # The peer leads, so it commits the empty append that checks its refusal.
+    serve(write.peer, WRITE)
     write.refuse(Written.WrongExpectedVersion)
     assert isinstance(await write.call.error(), WrongExpectedVersion)
 
@@ -207,6 +209,9 @@ async def test_refusal_stands_if_no_attempt_was_executed(kind, answer, error, *,
     if kind.command == WRITE and kind.event_ids == () and error in {StreamDeleted, WrongExpectedVersion}:
         # Without events, STREAM_EXISTS was sent in place of ANY, so this refusal leads to a second step.
         refuse(second, await second.receive(kind.command), kind, answer)
+    elif error is WrongExpectedVersion:
+        # The peer leads, so it commits the empty append that checks its refusal.
+        serve(second, WRITE)
     assert isinstance(await call.error(), error)
 
 

@@ -26,6 +26,13 @@ def test_clients_recover_from_every_fault_of_a_node(seeds):
 
 
 @pytest.mark.long
+def test_a_sole_writer_that_meets_a_former_leader_gets_no_conflict(monkeypatch):
+    assert simulate_cluster(590).problems == []
+    monkeypatch.setattr("trio_extreme.engine.requests.needs_confirmation", lambda *_: False)
+    assert any("said to be wrong" in problem for problem in simulate_cluster(590).problems)
+
+
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("plant", "seed"),
     [

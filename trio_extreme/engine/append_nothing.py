@@ -92,9 +92,8 @@ class _Steps:
             # Any append to its metadata recreates a soft-deleted stream.
             with suppress(AccessDenied):
                 return await self._ask(self._empty(f"$${self._stream}", STREAM_EXISTS))
-        # The same prefix gives it the same rights, also on servers that grant them by prefix.
-        name = f"{self._stream}-{self._current.rng.randbytes(16).hex()}"
-        return await self._ask(AppendToUnusedName(name, require_master=self._append.require_master))
+        master = self._append.require_master
+        return await self._ask(AppendToUnusedName.beside(self._stream, self._current.rng, require_master=master))
 
     async def _revive(self, last: int) -> WriteResult | None:
         """Recreate a soft-deleted stream with this last number. Return None if it has another by now."""

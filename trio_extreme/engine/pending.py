@@ -210,7 +210,7 @@ class PendingRequest(Generic[T]):
 
     def proceed(self, step: Operation[Any], codec: Codec) -> None:
         """Wait to send the next step of an operation, now that the last one has its answer."""
-        step.changed_stream = self.operation.changed_stream
+        step.changed_stream, step.has_steps = self.operation.changed_stream, True
         self.operation, self.doubtful = step, False
         self.size -= len(self.payload)
         self.command, self.payload = codec.encoders[type(step)](step)

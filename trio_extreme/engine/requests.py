@@ -32,6 +32,7 @@ from trio_extreme.engine.pending import (
     WAITING,
     PendingRequest,
 )
+from trio_extreme.engine.stale_refusals import needs_confirmation, refusal_stands
 from trio_extreme.engine.write_order import is_privileged
 from trio_extreme.errors import (
     FrameTooLarge,
@@ -355,6 +356,13 @@ class RequestManager:
         if isinstance(refusal, NotMaster) and waits_for_master:
             # No follower passes an atomic append on. If the master has died, this one will name its successor.
             await self._retry_later(request, RetryLater(refusal, executed=False))
+            return True
+        if self.may_elect and needs_confirmation(request, refusal):
+            self.order.keep_turn(request)
+            if await refusal_stands(request, self._current, self.settings.attempt_timeout):
+                return False
+            unconfirmed = NotReady(f"a node refused the change ({refusal}), but did not show that it still leads")
+            await self._retry_later(request, RetryLater(unconfirmed, executed=False))
             return True
         if request.credentials.renewable and await self._renew(request, refusal):
             await self._send_again(request)

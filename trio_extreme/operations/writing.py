@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from random import Random
 from typing import NamedTuple
 from uuid import UUID
 
@@ -66,6 +67,11 @@ class AppendToUnusedName(Append):
     def __init__(self, name: str, *, require_master: bool | None) -> None:
         super().__init__(name, (), STREAM_EXISTS, require_master=require_master)
         self.expected = ANY
+
+    @classmethod
+    def beside(cls, stream: str, rng: Random, *, require_master: bool | None) -> AppendToUnusedName:
+        """Use a random name that begins with this stream's, because some servers grant rights by prefix."""
+        return cls(f"{stream}-{rng.randbytes(16).hex()}", require_master=require_master)
 
 
 class Delete(Operation[DeleteResult]):
