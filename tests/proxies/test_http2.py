@@ -7,6 +7,7 @@ import trio
 
 import trio_extreme as te
 from tests.proxies.running import run_nginx
+from tests.support.leaks import open_sockets
 
 grpc = pytest.importorskip("grpc", reason="it comes with kurrentdbclient, which `nox -s lowest` leaves out")
 
@@ -38,6 +39,7 @@ class Gateway(grpc.GenericRpcHandler):
 
 
 async def test_the_ping_policy_of_grpc_costs_one_connection(node):
+    before = open_sockets()
     backend = grpc.insecure_channel(f"127.0.0.1:{node.http_port}", [("grpc.enable_http_proxy", 0)])
     threads = ThreadPoolExecutor(8)
     gateway = grpc.server(threads, handlers=[Gateway(backend)])
@@ -56,3 +58,5 @@ async def test_the_ping_policy_of_grpc_costs_one_connection(node):
             await trio.to_thread.run_sync(gateway.stop(0).wait)
             backend.close()
             await trio.to_thread.run_sync(threads.shutdown)
+            while open_sockets() - before:  # noqa: ASYNC110 - grpcio's threads close its sockets later, without notice
+                await trio.sleep(0.01)

@@ -1,5 +1,6 @@
 """The check, at the end of every test, that no task of this library and no socket is left."""
 
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -41,6 +42,9 @@ def open_sockets():
     """Return the open sockets of this process, or none on systems without /proc."""
     if not FILE_DESCRIPTORS.exists():
         return set()
-    # The listing's own descriptor is among those it lists, and gone when it is looked at.
-    targets = [str(path.readlink()) for path in FILE_DESCRIPTORS.iterdir() if path.is_symlink()]
+    targets = []
+    for path in FILE_DESCRIPTORS.iterdir():
+        # The listing's own descriptor is gone by now, and other threads may close theirs at any time.
+        with suppress(FileNotFoundError):
+            targets.append(str(path.readlink()))
     return {target for target in targets if target.startswith("socket:")}
