@@ -1,4 +1,4 @@
-"""With `concurrency`, a slow event holds up only its own key, up to a limit."""
+"""With `concurrency`, a slow event holds up only its own key, up to a limit. A backlog is not slow."""
 
 from math import inf
 
@@ -8,7 +8,7 @@ import trio
 from tests.sessions.steps import always_both_protocols
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
-from trio_extreme import ALL, Filter, ListenerState, NewEvent
+from trio_extreme import ALL, Filter, ListenerState, NewEvent, Retry
 
 
 def first_takes(seconds, others=0):
@@ -136,3 +136,56 @@ async def test_filtered_events_that_wait_for_their_key_arrive_whole(conn):
     async with running(listen(conn, handle, ALL, filter=wanted, concurrency=2, key=lambda event: event.stream)):
         await trio.sleep(6)
     assert handled == [(event, event.data, event.position) async for event in conn.read_all(filter=wanted)]
+
+
+def half_busy(event):
+    return event.number if event.number % 2 else "busy"
+
+
+def lead_of(seen):
+    """Return how many handled events come after the first one that is not handled."""
+    handled = set(seen.checkpoints)
+    return len(handled) - min(set(range(len(handled) + 1)) - handled)
+
+
+@always_both_protocols
+@pytest.mark.parametrize("seconds", [0.1, 3])
+async def test_a_busy_key_keeps_the_others_close_so_that_a_pause_is_quick(conn, seconds):
+    await conn.append("people", new_events(600))
+    seen = Seen(seconds=lambda event: seconds)
+    listener = listen(conn, seen, concurrency=16, key=half_busy)
+    async with running(listener):
+        await trio.sleep(100 * seconds)
+        assert 16 <= lead_of(seen) <= 64
+        with trio.fail_after(34 * seconds):
+            place = await listener.pause()
+        assert sorted(seen.checkpoints) == list(range(place + 1))
+
+
+async def test_events_that_were_taken_during_a_slow_call_wait_when_it_has_ended(conn):
+    await conn.append("people", new_events(1000))
+    seen = first_takes(2, 0.1)
+    async with running(listen(conn, seen, concurrency=8, key=lambda e: e.number % 10 if e.number % 2 else "busy")):
+        await trio.sleep(2)
+        assert lead_of(seen) > 32
+        await trio.sleep(15)
+        assert lead_of(seen) <= 32
+
+
+async def test_other_keys_pass_a_key_whose_calls_are_all_slow(conn):
+    await conn.append("people", new_events(400))
+    seen = Seen(seconds=lambda event: 0.1 if event.number % 2 else 10)
+    async with running(listen(conn, seen, concurrency=2, key=half_busy)):
+        await trio.sleep(23)
+    assert sum(number % 2 for number in seen.checkpoints) == 200
+
+
+@pytest.mark.parametrize(("failures", "seconds", "has_passed"), [(0, 40, False), (0, 400, True), (4, 5, True)])
+async def test_among_long_calls_only_a_far_longer_or_retried_one_is_slow(conn, failures, seconds, has_passed):
+    await conn.append("people", new_events(60))
+    seen = Seen(seconds=lambda event: seconds if event.number == 10 else 5)
+    seen.errors[10] = [ValueError()] * failures
+    async with running(listen(conn, seen, concurrency=4, on_error=Retry(4, backoff=2.5))):
+        await seen.wait_for(26)
+        await trio.sleep(1)
+    assert (max(seen.checkpoints) > 25 and 10 not in seen.checkpoints) == has_passed

@@ -1,9 +1,11 @@
 """Handling several events at a time, and those with the same key in order.
 
 Rule 1: the checkpoint stays before the oldest unfinished event, so a crash can repeat later events that were handled.
-Rule 2: while a task would be idle, further events are taken, up to `MAX_EVENTS` and `MAX_BYTES`. So a slow event holds
-up only its own key.
-Rule 3: a pause finishes the events up to the last one that has begun, so that none of them is handled twice.
+Rule 2: an event begins only within a small window after the oldest unfinished one. So a key with a backlog does not
+fall far behind the others, and a pause is quick.
+Rule 3: while the call for the oldest event is slow, the window extends to `MAX_EVENTS` and `MAX_BYTES`. So a slow event
+holds up only its own key.
+Rule 4: a pause finishes the events up to the last one that has begun, so that none of them is handled twice.
 """
 
 from __future__ import annotations
@@ -13,6 +15,8 @@ from collections.abc import AsyncIterator, Callable, Hashable, Sequence
 from contextlib import asynccontextmanager
 from copy import deepcopy
 from dataclasses import dataclass
+from heapq import heappop, heappush
+from itertools import count
 from typing import Any
 
 import trio
@@ -25,13 +29,18 @@ from trio_extreme.model.values import Position
 from trio_extreme.net.nursery import open_first_error_nursery
 
 QUEUED_PER_WORKER = 4
-"""How many events are taken for each task in any case, whatever their size."""
+"""The size of the small window, for each task. It does not depend on the size of the events."""
 
 MAX_EVENTS = 10_000
 """The most events that are taken, counted from the oldest unfinished one."""
 
 MAX_BYTES = 32 * 1024 * 1024
 """The size of the unfinished events, with their metadata, at which no more are taken."""
+
+_SLOW_SECONDS, _SLOW_FACTOR = 0.5, 10
+"""A call is slow after this time, if it is being retried or has taken this many times as long as the median call."""
+
+_RECENT_CALLS = 99
 
 
 @dataclass(slots=True, eq=False)
@@ -42,8 +51,11 @@ class _InFlight:
     #: None once it is handled, and for a position.
     event: Event | None
     size: int = 0
+    #: Counts the events in the order of their arrival.
+    index: int = 0
     is_position: bool = False
-    has_begun: bool = False
+    #: When its handler was first called.
+    began: float | None = None
 
 
 class ConcurrentDelivery(Delivery):
@@ -52,7 +64,11 @@ class ConcurrentDelivery(Delivery):
     def __init__(self, runner: HandlerRunner, concurrency: int, key: Callable[[Any], Hashable] | None) -> None:
         super().__init__(runner)
         self._concurrency = concurrency
+        self._window = concurrency * QUEUED_PER_WORKER
         self._key = key
+        self._indexes = count()
+        self._durations: deque[float] = deque(maxlen=_RECENT_CALLS)
+        self._first_queued = trio.lowlevel.ParkingLot()
         self._key_ready = trio.lowlevel.ParkingLot()
         # `deliver` and `finish` wait here for the tasks.
         self._changed = trio.lowlevel.ParkingLot()
@@ -64,13 +80,17 @@ class ConcurrentDelivery(Delivery):
         self._in_flight: deque[_InFlight] = deque()
         # For each key its events, the first of which is next or is being handled. A key is ready until a task takes it.
         self._queues: dict[Hashable, deque[_InFlight]] = {}
-        self._ready: deque[Hashable] = deque()
+        # A heap of those keys, by the index of their next event.
+        self._ready: list[tuple[int, Hashable]] = []
+        # The oldest unfinished event, once its call is slow.
+        self._slow: _InFlight | None = None
         self._busy = self._bytes = 0
         # The last event before the mark, until the checkpoint has passed it.
         self._marked: _InFlight | None = None
         self._taken, self.oldest = {}, None
         async with open_first_error_nursery(self._runner.log_further_error) as self.workers:
             self.workers.start_soon(self._progress.store_on_time)
+            self.workers.start_soon(self._watch_oldest)
             for _ in range(self._concurrency):
                 self.workers.start_soon(self._work)
             yield
@@ -88,13 +108,39 @@ class ConcurrentDelivery(Delivery):
                 self._queue(event)
 
     def _has_room(self) -> bool:
-        if len(self._in_flight) < self._concurrency * QUEUED_PER_WORKER:
+        if len(self._in_flight) < self._window:
             return True
-        return len(self._ready) < self._concurrency and not self._is_at_limit()
+        return self._in_flight[0] is self._slow and len(self._ready) < self._concurrency and not self._is_at_limit()
+
+    def _can_begin(self) -> bool:
+        """Return whether a task may take the first of the ready keys."""
+        if not self._ready or self._brake.stopped:
+            return False
+        oldest = self._in_flight[0]
+        return self._ready[0][0] < oldest.index + self._window or oldest is self._slow
+
+    async def _watch_oldest(self) -> None:
+        """Extend the window when the oldest event is slow. One task polls, because a timer for each event is costly."""
+        while True:
+            if not self._in_flight:
+                await self._first_queued.park()
+            await trio.sleep(_SLOW_SECONDS / 2)
+            if self._in_flight and self._in_flight[0] is not self._slow and self._is_slow(self._in_flight[0]):
+                self._slow = self._in_flight[0]
+                self._key_ready.unpark()
+                self._changed.unpark_all()
+
+    def _is_slow(self, entry: _InFlight) -> bool:
+        if entry.began is None or (seconds := trio.current_time() - entry.began) < _SLOW_SECONDS:
+            return False
+        if not self._durations or id(entry.event) in self._runner.retried:
+            return True
+        # If every call takes long, the busy key just has a backlog.
+        return seconds >= _SLOW_FACTOR * sorted(self._durations)[len(self._durations) // 2]
 
     def _is_at_limit(self) -> bool:
         events = len(self._in_flight)
-        return events >= self._concurrency * QUEUED_PER_WORKER and (events >= MAX_EVENTS or self._bytes >= MAX_BYTES)
+        return events >= self._window and (events >= MAX_EVENTS or self._bytes >= MAX_BYTES)
 
     def _holder_of_limit(self) -> str | None:
         if not self._is_at_limit():
@@ -105,9 +151,10 @@ class ConcurrentDelivery(Delivery):
         )
 
     def _queue(self, event: Event) -> None:
-        entry = _InFlight(event.checkpoint, event, len(event.data) + len(event.metadata))
+        entry = _InFlight(event.checkpoint, event, len(event.data) + len(event.metadata), next(self._indexes))
         if not self._in_flight:
             self.oldest = event
+            self._first_queued.unpark()
         self._in_flight.append(entry)
         self._bytes += entry.size
         # Without a key function each event has a key of its own.
@@ -115,24 +162,21 @@ class ConcurrentDelivery(Delivery):
         queue = self._queues.setdefault(key, deque())
         queue.append(entry)
         if len(queue) == 1:
-            self._set_ready(key)
+            heappush(self._ready, (entry.index, key))
+            self._key_ready.unpark()
         elif len(queue) > QUEUED_PER_WORKER and self._progress.filter is not None:
             # If the server cannot filter, an event keeps its whole page in memory, with all that did not match.
             entry.event = deepcopy(event)
 
-    def _set_ready(self, key: Hashable) -> None:
-        self._ready.append(key)
-        self._key_ready.unpark()
-
     async def finish(self) -> None:
         self._drop_after_last_begun()
         await trio.lowlevel.checkpoint()
-        while self._busy or (self._ready and not self._brake.stopped):
+        while self._busy or self._can_begin():
             await self._changed.park()
 
     def _drop_after_last_begun(self) -> None:
         later: list[_InFlight] = []
-        while self._in_flight and not self._in_flight[-1].has_begun:
+        while self._in_flight and self._in_flight[-1].began is None:
             later.append(self._in_flight.pop())
         if later and later[-1].is_position:
             # No event lies before it that would be left out.
@@ -141,7 +185,7 @@ class ConcurrentDelivery(Delivery):
         for queue in self._queues.values():
             while queue and queue[-1] in dropped:
                 self._bytes -= queue.pop().size
-        self._ready = deque(key for key in self._ready if self._queues[key])
+        self._ready = sorted((index, key) for index, key in self._ready if self._queues[key])
 
     def mark(self) -> None:
         self._marked = next((entry for entry in reversed(self._in_flight) if not entry.is_position), None)
@@ -167,26 +211,31 @@ class ConcurrentDelivery(Delivery):
     async def _work(self) -> None:
         task = trio.lowlevel.current_task()
         while True:
-            while not self._ready or self._brake.stopped:
+            while not self._can_begin():
                 await self._key_ready.park()
-            key = self._ready.popleft()
+            _, key = heappop(self._ready)
             queue = self._queues[key]
             entry = self._taken[task] = queue[0]
-            entry.has_begun = True
+            entry.began = began = trio.current_time()
             self._busy += 1
-            if not self._ready:
+            if self._ready:
+                # The window may have moved over several keys.
+                self._key_ready.unpark()
+            else:
                 # The next task would be idle, so `deliver` has to look for further keys.
                 self._changed.unpark_all()
             await self._let_others_run()
             # If the event counts as not handled, its key never becomes ready again.
             if await self._runner.handle(entry.event):
+                self._durations.append(trio.current_time() - began)
                 queue.popleft().event = None
                 self._bytes -= entry.size
                 if queue:
-                    self._set_ready(key)
+                    heappush(self._ready, (queue[0].index, key))
                 else:
                     del self._queues[key]
                 if self._advance_checkpoint():
+                    self._key_ready.unpark()
                     await self._progress.store()
             self._busy -= 1
             self._changed.unpark_all()

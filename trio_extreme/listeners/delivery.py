@@ -83,9 +83,11 @@ class HandlerRunner:
 
     def __post_init__(self) -> None:
         self.setbacks = Setbacks(self.progress.name)
+        #: The `id` of each event or list whose handler has failed and is being retried.
+        self.retried: set[int] = set()
         self._retries = Retries(self.progress.waits)
 
-    async def handle(self, given: Any) -> bool:  # noqa: ASYNC910 - the delivery lets other tasks run
+    async def handle(self, given: Any) -> bool:  # noqa: ASYNC910, C901 - the delivery lets other tasks run; calls cost
         """Call the handler. Return False if the event counts as not handled: then no later one may be handled."""
         # Not `waits.of` or `call_handler`, which would be more calls for each event.
         waits, wait = self.progress.waits, object()
@@ -110,6 +112,7 @@ class HandlerRunner:
                     if not isinstance(policy, Retry):
                         break
                     self._retries.note(wait, error, retries)
+                    self.retried.add(id(given))
                 else:
                     if outcome is STOP:
                         self.brake.stop()
@@ -120,6 +123,8 @@ class HandlerRunner:
                 retries += 1
         finally:
             del waits.open[wait]
+            if self.retried:
+                self.retried.discard(id(given))
         return await self._give_up(policy, given, failure)
 
     async def try_once(self, batch: list[Event]) -> bool:
