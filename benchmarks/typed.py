@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import partial
@@ -62,6 +62,15 @@ def _reading(cls: type, data: bytes) -> _Sides:
     return partial(recorded(cls.__name__, data).parse, cls), partial(TypeAdapter(cls).validate_json, data)
 
 
+def _reading_with_defaults(count: int) -> _Sides:
+    """The other side is the library too, with a class that has no defaults and so no check of spellings."""
+    names = [f"field_number_{index}" for index in range(count)]
+    event = recorded("Placed", dict.fromkeys(names, "some value"))
+    optional = make_dataclass("Placed", [(name, str, "") for name in names])
+    required = make_dataclass("Placed", [(name, str) for name in names])
+    return partial(event.parse, optional), partial(event.parse, required)
+
+
 def _writing(body: object) -> _Sides:
     adapter: TypeAdapter[Any] = TypeAdapter(type(body))
 
@@ -80,6 +89,7 @@ def _works() -> dict[str, _Sides]:
     return {
         "`parse`: a quoted `Decimal` and a time": _reading(_Paid, NewEvent.of(paid).data),
         "`parse`: a bare `Decimal` beside 1,000 floats": _reading(_Measured, bare),
+        "`parse`: 20 fields with defaults, compared with none": _reading_with_defaults(20),
         "`NewEvent.of`: a `Decimal` and a time": _writing(paid),
         "`NewEvent.of`: a `Decimal` beside 1,000 floats": _writing(measured),
         "`NewEvent.of`: 100 objects with three fields": _writing(_Placed([_Line("tea", 2, Decimal(3))] * 100)),

@@ -120,6 +120,48 @@ def test_functions_that_get_a_whole_object_first_get_it_as_stored():
         assert seen == [{"amount": 19.9}]
 
 
+class Tokens(BaseModel):
+    amount: Decimal
+    weight: float = 0
+
+
+class TokensWithInit(Tokens):
+    def __init__(self, **values):
+        super().__init__(**values)
+
+
+Voucher = Annotated[Literal["voucher"], BeforeValidator(lambda value: value)]
+ROUNDING = {
+    "discriminator": Annotated[Annotated[Tokens, Tag("a")] | Annotated[int, Tag("b")], Discriminator(lambda _: "a")],
+    "init": TokensWithInit,
+    "other member": Tokens | Voucher,
+    "plain": create_model("Plain", amount=(Annotated[Decimal, PlainValidator(lambda value: Decimal(str(value)))], ...)),
+}
+
+
+@pytest.mark.parametrize("kind", ROUNDING.values(), ids=ROUNDING)
+@pytest.mark.parametrize("number", [LONG, "1.000000000000000001", "-9007199254740993.5e2"])
+def test_digits_that_are_lost_behind_a_function_are_logged_once(caplog, kind, number):
+    cls = make_dataclass("Paid", [("means", list[kind])])
+    for _ in range(2):
+        assert parse(cls, f'{{"means": [{{"amount": {number}}}]}}').means[0].amount == Decimal(repr(float(number)))
+    [warning] = warnings_in(caplog)
+    assert warning.startswith("Paid has lost digits of a Decimal")
+    assert number not in warning
+
+
+@pytest.mark.parametrize("kind", ROUNDING.values(), ids=ROUNDING)
+@pytest.mark.parametrize("number", ["19.90", "1.5000000000000000000", "0.30000000000000004", f'"{LONG}"', "9" * 30])
+def test_a_number_that_keeps_its_value_is_not_logged(caplog, kind, number):
+    assert parse_value(kind, f'{{"amount": {number}}}').amount == Decimal(number.strip('"'))
+    assert warnings_in(caplog) == []
+
+
+def test_a_long_float_beside_a_decimal_is_not_logged(caplog):
+    parse_value(TokensWithInit, '{"amount": 0.1, "weight": 0.10000000000000001}')
+    assert warnings_in(caplog) == []
+
+
 def test_an_after_validator_gets_all_digits_once():
     seen = []
     parse_value(Annotated[Decimal, AfterValidator(seen.append)], LONG)
@@ -300,7 +342,6 @@ class Colour(enum.StrEnum):
     [
         (Small | Large, Large.ONE),
         (Point | Size, Size(1)),
-        (int | Large, Large.ONE),
         (Annotated[Small | Decimal, Field(union_mode="left_to_right")], Decimal(1)),
         (list[Small | Large | None], [None, Large.ONE]),
         (set[Small | Large], {Large.ONE}),
@@ -318,6 +359,12 @@ def test_a_member_of_a_union_that_comes_back_as_another_is_refused(kind, value):
     [
         (Small | Large, Small.ONE),
         (Point | Size, Point(1)),
+        (int | Large, Large.ONE),
+        (Large | int, Large.ONE),
+        (Colour | str, Colour.RED),
+        (list[Colour | str], [Colour.RED, "blue"]),
+        (Annotated[Colour | str, Field(union_mode="left_to_right")], "red"),
+        (list[str] | tuple[str, ...], ("a",)),
         (float | None, 1),
         (Sequence[int] | str, (1, 2)),
         (Sequence[int], (1, 2)),
@@ -376,6 +423,17 @@ def test_a_key_in_another_spelling_is_named_once_for_each_class_and_key(caplog):
         f"{name} ignores the stored key {key!r}, so its field discount_cents gets the default"
         for name, key in [("Placed", "discountCents"), ("Placed", "DiscountCents"), ("Line", "discountCents")]
     ]
+
+
+def test_spellings_are_only_sampled_after_the_first_events(caplog):
+    cls = make_dataclass("Placed", [("discount_cents", int, 0)])
+    for _ in range(100):
+        parse(cls, "{}")
+    parse(cls, '{"discountCents": 5}')
+    assert warnings_in(caplog) == []
+    for _ in range(251):
+        parse(cls, '{"discountCents": 5}')
+    assert len(warnings_in(caplog)) == 1
 
 
 def test_a_class_for_camel_case_names_a_key_in_snake_case(caplog):

@@ -181,6 +181,22 @@ def content(value, number):
     return type(value), number(value) if isinstance(value, Decimal) else value
 
 
+def assert_same_meaning(written, read):
+    """Compare two results of `content`. A value may lose its enum or kind of sequence, but not get an unrelated one."""
+    (ours, value), (theirs, found) = written, read
+    if not issubclass(theirs, ours):
+        assert not issubclass(theirs, enum.Enum)
+        assert not hasattr(theirs, "_fields")
+    if isinstance(value, dict):
+        assert (theirs, found.keys()) == (ours, value.keys())
+        value, found = list(value.values()), [found[key] for key in value]
+    if isinstance(value, list):
+        for pair in zip(value, found, strict=True):
+            assert_same_meaning(*pair)
+    else:
+        assert found == value
+
+
 def outcome(maker, read):
     """Return what was read, or None, and what the validators got meanwhile."""
     maker.seen.clear()
@@ -214,7 +230,7 @@ def check_writing(maker, body, happened):
         happened["refused"] += 1
         return
     read = types.decode(recorded(new.type, new.data))
-    assert content(read, Decimal) == content(body, Decimal)
+    assert_same_meaning(content(body, Decimal), content(read, Decimal))
     assert not is_dataclass(body) or getattr(read, "computed", 0) == getattr(body, "computed", 0)
     happened["accepted"] += 1
 

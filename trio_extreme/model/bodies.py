@@ -15,6 +15,7 @@ from trio_extreme.model.body_checks import BodyCheck
 from trio_extreme.model.body_differences import Comparison
 from trio_extreme.model.decimals import Decimals
 from trio_extreme.model.extras import is_installed
+from trio_extreme.model.lost_digits import LostDigits
 from trio_extreme.model.shapes import UNTYPED, Shape, shape_of
 from trio_extreme.model.unread_fields import Spellings, warn_of_fields_without_init
 from trio_extreme.model.unreadable import first_refusal
@@ -31,6 +32,7 @@ class Converter:
         self.shape = shape_of(adapter.core_schema)
         self._validate = adapter.validator.validate_json
         self._decimals = Decimals(self.shape) or None
+        self._lost_digits = LostDigits(self.shape) or None
         self._spellings = Spellings(self.shape) or None
         warn_of_fields_without_init(self.shape)
 
@@ -39,8 +41,11 @@ class Converter:
         data = json_in(data)
         quoted = None if self._decimals is None else self._decimals.quote(data)
         body = None if quoted is None else self._read_if_valid(quoted)
+        is_refused = quoted is not None and body is None
         if body is None:
             body = self._validate(data)
+        if self._lost_digits is not None and not is_refused:
+            self._lost_digits.check(data, body)
         if self._spellings is not None:
             self._spellings.check(data)
         return body

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set as AbstractSet
 from dataclasses import fields, is_dataclass
 from datetime import UTC, datetime
+from enum import Enum
 from typing import Any
 
 from trio_extreme.model.body_checks import is_body, values_of
@@ -30,7 +31,7 @@ class Comparison:
 
     def find_difference(self, written: Any, read: Any, shapes: Sequence[Shape] = ()) -> str | None:
         """Return the path from these values to the first that differ, or None. `shapes` is what is declared of them."""
-        if type(written) is not type(read) and _is_member_of_union(written, shapes):
+        if _has_other_meaning(written, read) and _is_member_of_union(written, shapes):
             return ""
         if is_body(written) and type(read) is type(written):
             return self._compare_fields(written, read, shapes)
@@ -72,6 +73,13 @@ class Comparison:
 def _unread_fields(body: Any) -> set[str]:
     """Return the fields that are neither read nor compared, and so no part of the event: a lock, for example."""
     return {each.name for each in fields(body) if not each.init and not each.compare} if is_dataclass(body) else set()
+
+
+def _has_other_meaning(written: object, read: object) -> bool:
+    """Return whether a value has become a member of an unrelated enum, or an unrelated named tuple."""
+    if isinstance(read, type(written)):
+        return False
+    return isinstance(read, Enum) or (isinstance(read, tuple) and hasattr(read, "_fields"))
 
 
 def _is_member_of_union(value: object, shapes: Sequence[Shape]) -> bool:

@@ -255,8 +255,8 @@ class RecordedEvent:
         """Return the data as an instance of a dataclass or pydantic model. It needs the extra `pydantic`.
 
         Raises `UnreadableEvent`, a `ValueError`, if the data does not fit. The event's type is not checked. An event
-        without data is read as `{}`. A `Decimal` gets every digit of a JSON number, unless a validator of yours gets
-        the number first.
+        without data is read as `{}`. A `Decimal` gets every digit of a JSON number, unless a function of yours gets
+        the number first; then lost digits are logged once.
         """
         read = converter("cls", cls).read
         try:

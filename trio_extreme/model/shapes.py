@@ -171,6 +171,9 @@ class _Builder:
         cls = schema.get("cls") or _CLASSES.get(kind)
         sizes = range(schema.get("min_length") or 0, schema.get("max_length", maxsize - 1) + 1)
         match kind:
+            case "json-or-python" if not _is_pydantics(schema.get("serialization", {}).get("function")):
+                # The value in Python need not have the type of its JSON, and either half may have the serializer.
+                return _hooked(inner("json_schema"), Hook.AFTER, Hook.SERIALIZER)
             case _ if kind in _INNER:
                 # The other half of such a schema may have functions, so a container around it is not checked at once.
                 return inner() if kind == "default" else Choice(parts=[inner(_INNER[kind])])
@@ -193,7 +196,8 @@ class _Builder:
             case "function-before" | "json":
                 return _hooked(inner(), Hook.BEFORE)
             case "chain":
-                return _hooked(self.build(schema["steps"][0], config), Hook.AFTER)
+                # The last step writes the value, whatever the type of the first.
+                return _hooked(self.build(schema["steps"][0], config), Hook.AFTER, Hook.SERIALIZER)
             case "model" | "dataclass":
                 return self._class(schema)
             case "typed-dict":

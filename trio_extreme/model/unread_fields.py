@@ -18,6 +18,9 @@ logger = logging.getLogger("trio_extreme.events")
 _MAX_REPORTS = 100
 """For one class of events. Stored keys are not ours, so there must be a limit."""
 
+_FIRST_CHECKED, _INTERVAL = 100, 251
+"""The first events of a class are all checked, and then one in this many. A prime avoids cycles in the data."""
+
 
 def warn_of_fields_without_init(shape: Shape) -> None:
     """Warn of the dataclasses in a shape that compute a field again at each read."""
@@ -48,12 +51,17 @@ class Spellings:
         self._ways = ways_to(shape, lambda each: bool(_optional_fields(each)))
         self._reported: set[tuple[type | None, str]] = set()
         self._suspects = self._make_pattern()
+        self._seen = 0
 
     def __bool__(self) -> bool:
         return bool(self._ways)
 
     def check(self, data: bytes) -> None:
         """Warn once for each class and key. `data` is JSON that the class has read."""
+        self._seen += 1
+        if self._seen > _FIRST_CHECKED and self._seen % _INTERVAL:
+            # The search costs the size of the event times the number of fields.
+            return
         if not self._suspects.search(data) or len(self._reported) >= _MAX_REPORTS:
             return
         try:

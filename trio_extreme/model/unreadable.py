@@ -8,10 +8,12 @@ from __future__ import annotations
 from functools import cache
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from trio_extreme.errors import UnreadableEvent
+from trio_extreme.errors import InvalidArgument, UnreadableEvent
 
 if TYPE_CHECKING:
     from pydantic import ValidationError
+
+_NOTE_BEGINS = "in event "
 
 
 def raise_unreadable(error: Exception, stream: str, number: int, event_type: str) -> NoReturn:
@@ -28,8 +30,14 @@ def raise_unreadable(error: Exception, stream: str, number: int, event_type: str
         raise invalid from error
     if type(error) is ValueError:
         raise UnreadableEvent(stream, number, event_type, str(error)) from error
-    error.add_note(f"in event {number} of stream {stream!r}, of type {event_type!r}")
+    error.add_note(f"{_NOTE_BEGINS}{number} of stream {stream!r}, of type {event_type!r}")
     raise error
+
+
+def is_error_of_parsing(error: Exception) -> bool:
+    """Return whether `event.parse` or `EventTypes.decode` has raised this error, and not the code around them."""
+    notes = getattr(error, "__notes__", ())
+    return isinstance(error, UnreadableEvent | InvalidArgument) or any(note.startswith(_NOTE_BEGINS) for note in notes)
 
 
 def first_refusal(error: ValidationError) -> str:
