@@ -1,11 +1,13 @@
 """`decide_with` keeps the promises of `decide` for several streams, all or nothing."""
 
 import json
+import sys
 from contextlib import suppress
 from functools import partial
 
 import pytest
 import trio
+import trio.testing
 
 from tests.aggregates.accounts import (
     TYPES,
@@ -321,3 +323,66 @@ async def test_a_soft_deleted_stream_takes_part_only_without_its_whole_history(c
     others = [(accounts_on(conn, whole_history=False), "b")]
     _, b = await accounts.decide_with("a", others, lambda *_: ([Deposited(1)], events))
     assert (b.state.changes, b.number) == (await changes_in(conn, "b"), len(events))
+
+
+async def pay_salaries(accounts, purpose):
+    for name in "bcd":
+        await pay(
+            accounts, "a", name, lambda *_: ([Withdrawn(1)], [Deposited(1)]), cause=cause(), purpose=purpose(name)
+        )
+
+
+async def test_a_loop_with_one_purpose_is_logged_at_most_once_an_hour(conn, accounts, caplog, monkeypatch):
+    monkeypatch.setattr("trio_extreme.aggregates.repeats._INTERVAL", 10)
+    await pay_salaries(accounts, lambda _: "salary")
+    assert [await changes_in(conn, name) for name in "bcd"] == [[1], [], []]
+    [warning] = warnings_in(caplog)
+    assert "although stream 'c' has none of its events. This is harmless if the command only checks" in warning
+    await trio.sleep(10)
+    await pay_salaries(accounts, lambda _: "salary")
+    assert len(warnings_in(caplog)) == 2
+
+
+async def test_a_loop_with_the_recipient_in_the_purpose_pays_each_once(conn, accounts, caplog):
+    for _ in range(2):
+        await pay_salaries(accounts, lambda name: f"salary:{name}")
+    assert ([await changes_in(conn, name) for name in "bcd"], warnings_in(caplog)) == ([[1]] * 3, [])
+
+
+async def count_calls_of_waiters(accounts, count, *, is_nested):
+    """Return the lines run for each transfer that waits for stream "a" while "b" is free, and is cancelled."""
+    calls = 0
+
+    def trace(frame, event, argument):
+        nonlocal calls
+        calls += frame.f_globals["__name__"] == "trio_extreme.aggregates.turns"
+        return trace
+
+    async def queue_and_cancel():
+        before = sys.gettrace()
+        sys.settrace(trace)
+        async with trio.open_nursery() as nursery:
+            for _ in range(count):
+                nursery.start_soon(pay, accounts, "a", "b", never)
+            await trio.testing.wait_all_tasks_blocked()
+            nursery.cancel_scope.cancel()
+        sys.settrace(before)
+
+    async def hold(_):
+        await (queue_and_cancel() if is_nested else done.wait())
+        return []
+
+    done = trio.Event()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(accounts.decide, "a", hold)
+        if not is_nested:
+            await trio.sleep(1)
+            await queue_and_cancel()
+            done.set()
+    return calls / count
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+async def test_queueing_and_cancelling_cost_the_same_however_many_wait(accounts, is_nested):
+    few, many = [await count_calls_of_waiters(accounts, count, is_nested=is_nested) for count in (200, 3000)]
+    assert 10 < many < 1.1 * few

@@ -10,6 +10,7 @@ from decimal import Decimal
 import pytest
 
 from tests.aggregates.accounts import TYPES, Deposited, Withdrawn, accounts_on, changes_in, deposit, warnings_in
+from tests.support.listening import listen, running
 from trio_extreme import (
     Aggregates,
     EventTypes,
@@ -17,6 +18,7 @@ from trio_extreme import (
     NewEvent,
     OperationTimedOut,
     UnknownEventType,
+    UnreadableEvent,
     open_connection,
 )
 from trio_extreme.aggregates.copies import deep_copy
@@ -113,6 +115,95 @@ async def test_handlers_choose_the_function_by_what_the_users_decode_returns(str
     else:
         await handlers(recorded("Lost"))
         assert got[-1] == "Lost"
+
+
+class Versioned(EventTypes):
+    """Needs metadata that the events of other programs lack."""
+
+    def decode(self, event):
+        json.loads(event.metadata)
+        return event.parse(Checked) if event.type.startswith("Checked.") else super().decode(event)
+
+
+class VersionedWithPatterns(Versioned):
+    def __contains__(self, name):
+        return name.startswith(("Checked.", "Legacy.")) or super().__contains__(name)
+
+
+@dataclass
+class Checked:
+    amount: int
+
+    def __post_init__(self):
+        if self.amount < 0:
+            raise ArithmeticError
+
+
+def handlers_for(types, got, *, strict=False):
+    handlers = Handlers(types, strict=strict)
+
+    @handlers.on(Checked)
+    async def checked(event):
+        got.append(event.body.amount)
+
+    @handlers.otherwise
+    async def other(event):
+        got.append(event.type)
+
+    return handlers
+
+
+async def test_a_foreign_event_that_the_users_decode_fails_at_is_unknown_and_logged_once(conn, caplog):
+    own = NewEvent.of(Checked(1), {"schema": 2})
+    last = await conn.append("a", [*[NewEvent(name, b"", b"secret") for name in ("Viewed", "Viewed", "Left")], own])
+    listener = listen(conn, handlers_for(Versioned(Checked), got := []), "a")
+    async with running(listener):
+        await listener.reached(last)
+    assert got == ["Viewed", "Viewed", "Left", 1]
+    assert [text.partition(" is treated")[0] for text in caplog.messages] == [
+        f"Versioned.decode raised JSONDecodeError for event {number} of stream 'a', so its type {name!r}"
+        for number, name in [(0, "Viewed"), (2, "Left")]
+    ]
+    with pytest.raises(UnknownEventType):
+        await handlers_for(Versioned(Checked), got, strict=True)(recorded("Viewed"))
+
+
+@pytest.mark.parametrize(
+    ("cls", "event", "error"),
+    [
+        (Versioned, recorded("Checked", {"amount": 1}), json.JSONDecodeError),
+        (VersionedWithPatterns, recorded("Checked.eu", {"amount": 1}), json.JSONDecodeError),
+        (Versioned, recorded("Checked.eu", {}, metadata={}), UnreadableEvent),
+        (Versioned, recorded("Checked.eu", {"amount": -1}, metadata={}), ArithmeticError),
+    ],
+)
+async def test_errors_for_own_types_and_errors_of_parse_are_raised(cls, event, error):
+    with pytest.raises(error):
+        await handlers_for(cls(Checked), [])(event)
+
+
+@pytest.mark.parametrize("strict", [False, True])
+async def test_a_type_that_an_overridden_contains_knows_reaches_the_handler_of_its_class(strict):
+    handlers = handlers_for(VersionedWithPatterns(Checked), got := [], strict=strict)
+    await handlers([recorded("Checked.eu", {"amount": 1}, metadata={}), recorded("Legacy.Paid", {}, metadata={})])
+    assert got == [1, "Legacy.Paid"]
+
+
+async def test_conflicts_make_a_command_read_a_large_state_again_only_once(conn):
+    def evolve(seats, event):
+        applied.append(event)
+        return seats | {event.amount: event}
+
+    async def reserve(seats):
+        if len(seats) < 155:
+            await conn.append("a", NewEvent.of(Deposited(len(seats))))
+        return [Deposited(-1)]
+
+    applied = []
+    await conn.append("a", [NewEvent.of(Deposited(number)) for number in range(150)])
+    result = await accounts_on(conn, initial=dict, evolve=evolve).decide("a", reserve)
+    assert (result.number, sorted(result.state)) == (155, list(range(-1, 155)))
+    assert applied.count(Deposited(0)) == 2
 
 
 class Copied:

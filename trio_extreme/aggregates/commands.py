@@ -12,7 +12,6 @@ Rule 4: a wait for the server ends after `operation_timeout`. Any other wait is 
 
 from __future__ import annotations
 
-import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
@@ -31,6 +30,7 @@ from trio_extreme.aggregates.loading import catch_up
 from trio_extreme.aggregates.metadata import merge_metadata
 from trio_extreme.aggregates.outages import note_outage, wait_out
 from trio_extreme.aggregates.parts import Part
+from trio_extreme.aggregates.repeats import RepeatWarnings
 from trio_extreme.aggregates.stalls import StallWatch
 from trio_extreme.aggregates.turns import Queues, Step, Turn, enclosing_turn, take_turn
 from trio_extreme.client import validation
@@ -44,8 +44,6 @@ from trio_extreme.operations.base import NO_ANSWER
 
 S = TypeVar("S")
 E = TypeVar("E")
-
-logger = logging.getLogger("trio_extreme.commands")
 
 _Function = Callable[..., Awaitable[Sequence[tuple[Any, ...]]]]
 """Takes the state of each stream, and returns the bodies for each."""
@@ -111,8 +109,7 @@ class Aggregates(Generic[S, E]):
         self._queues: Queues = {}
         self._watch = StallWatch(self._queues)
         self._has_checks = False
-        # The types of the causes whose repeats were logged.
-        self._warned: set[str] = set()
+        self._repeats = RepeatWarnings()
 
     async def load(self, stream: str) -> tuple[S, int]:
         """Return the state of a stream and the number of its last event, which is NO_STREAM for a new stream.
@@ -184,7 +181,8 @@ class Aggregates(Generic[S, E]):
         are stored only if no stream has changed, including those whose list is empty.
 
         The arguments, promises and errors are those of `decide`, and `expected` is for `stream`. The command is a
-        repeat if any stream has its events. To confirm a refusal, it needs the right to write each stream.
+        repeat if any stream has its events. So in a loop over recipients with one `cause`, put the recipient into
+        `purpose`. To confirm a refusal, it needs the right to write each stream.
 
         It needs gRPC and a server from 26.0.3, or raises `Unsupported` before the function runs. Names, types and
         metadata have the limits of `Connection.append_atomically`.
@@ -260,8 +258,9 @@ class Aggregates(Generic[S, E]):
                 else:
                     outcome = await _attempt(self._conn, turn, parts, function, command.expected)
                 if not isinstance(outcome, Conflict):
-                    if outcome[0].is_repeat:
-                        self._warn_without_purpose(command, turn)
+                    if outcome[0].is_repeat and command.cause is not None:
+                        lacking = [name for name, each in zip(streams, outcome, strict=True) if each.last < each.first]
+                        self._repeats.warn(command.cause, turn.streams, lacking, is_named=bool(command.identity[-1]))
                     return outcome
                 await conflicts.resolve(outcome)
 
@@ -270,21 +269,6 @@ class Aggregates(Generic[S, E]):
             return command.metadata  # noqa: ASYNC910 - a read follows
         shared = None if self._metadata is None else await _resolve(self._metadata())
         return merge_metadata(command.metadata, shared, command.cause)  # noqa: ASYNC910 - as above
-
-    def _warn_without_purpose(self, command: _Command, turn: Turn) -> None:
-        """Log a repeat that may be another command of the same cause. Nothing shows whether it is."""
-        cause = command.cause
-        if cause is not None and not command.identity[-1] and cause.type not in self._warned:
-            self._warned.add(cause.type)
-            logger.warning(
-                "stream %s already has events that were caused by event %d of stream %r, so the command was not run. "
-                "That is right if the event was delivered again. If two commands for one stream have this cause, give "
-                "the second a purpose= (further causes of type %r are not logged)",
-                turn.streams,
-                cause.number,
-                cause.stream,
-                cause.type,
-            )
 
 
 _PAIR = (Aggregates, str)

@@ -53,6 +53,8 @@ class Conflicts:
         self.doubt = conflict.doubt
         if self._count == ATTEMPTS:
             raise conflict.doubt or TooManyConflicts(conflict.stream, ATTEMPTS)
+        for history in self._histories.values():
+            history.is_contended = True
         await trio.sleep(uniform(0, min(LONGEST_PAUSE, FIRST_PAUSE * 2 ** (self._count - 1))))  # noqa: S311 - no secret
         with self.keeping_doubt():
             await self._reach(conflict)

@@ -94,8 +94,9 @@ class EventTypes(Generic[E]):
         the class or an upgrade raises `ValueError`. Other errors of an upgrade get a note that names the event.
 
         Override it for an upgrade that needs the event's time or metadata, or for a pattern of type names. Commands
-        call it for every event. `Handlers` call it for the names of classes that have a function, and for unknown
-        names that do not begin with `$`, and choose the function by the class of the result.
+        call it for every event. `Handlers` call it for the names of classes that have a function, and for names that
+        were not added or ignored and do not begin with `$`. They choose the function by the class of the result. If it
+        raises for a name that is not `in` this object, they treat the event as unknown, unless `event.parse` raised.
         """
         if event.type in self._ignored:
             return None

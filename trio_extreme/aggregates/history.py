@@ -60,6 +60,8 @@ class History(Generic[S, E]):
         self.types = rules.types
         self._evolve = rules.evolve
         self._rules = rules
+        #: True once the command has met a conflict, and so is likely to meet another.
+        self.is_contended = False
         # True if the last copy of the state was quick.
         self._is_small = False
         self.clear()
@@ -92,9 +94,9 @@ class History(Generic[S, E]):
     def take_state(self, bodies: Iterable[E] = ()) -> S:
         """Return the state for the end of a call. Without a cache, this may forget all events to save the copy.
 
-        A conflict then costs a read of the whole stream, which is why a small state is still copied.
+        A conflict then costs a read of the whole stream, which is why a small or contended state is still copied.
         """
-        if self._rules.is_cached or self._rules.is_immutable or self._is_small:
+        if self._rules.is_cached or self._rules.is_immutable or self._is_small or self.is_contended:
             return self.state_after(bodies)
         state = self._state
         self.clear()

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from hashlib import sha256
-from secrets import randbits
+from os import urandom
 from uuid import UUID, uuid4
 
 from trio_extreme.errors import InvalidArgument, refuse
@@ -65,7 +65,7 @@ def key_of(id_bytes: bytes) -> bytes | None:
 def with_ids(events: Sequence[NewEvent], key: bytes) -> list[NewEvent]:
     """Return the events of a decision with new ids, which begin with the key of its command."""
     # Not from `random`, which replicas may seed alike. Counting up makes the ids of one decision differ for sure.
-    first = randbits(8 * _REST_SIZE)
+    first = int.from_bytes(urandom(_REST_SIZE))
     rests = [(first + index) % 256**_REST_SIZE for index in range(len(events))]
     ids = [UUID(bytes_le=key + rest.to_bytes(_REST_SIZE)) for rest in rests]
     return [

@@ -16,6 +16,7 @@ from contextlib import asynccontextmanager, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from enum import Enum
+from itertools import chain, islice
 
 import trio
 
@@ -56,13 +57,29 @@ class Queue:
     current: Turn | None = None
     #: In the order of their calls. It is a dict, so that a cancelled call leaves at once.
     waiting: OrderedDict[Turn, None] = field(default_factory=OrderedDict)
+    #: Those of them that a function has made. Only these can overtake the first.
+    overtaking: OrderedDict[Turn, None] = field(default_factory=OrderedDict)
     #: Set when a call has got no answer, until a later one gets one.
     outage: Outage | None = None
 
-    def pass_on(self) -> None:
-        """Give the turn, if it is free, to the first call that can have all of its turns."""
-        if self.current is None and (turn := next(filter(Turn.can_start, self.waiting), None)):
-            turn.start()
+    def add(self, turn: Turn) -> None:
+        self.waiting[turn] = None
+        if turn.outer is not None:
+            self.overtaking[turn] = None
+
+    def remove(self, turn: Turn) -> None:
+        del self.waiting[turn]
+        self.overtaking.pop(turn, None)
+
+    def pass_on(self, *, was_released: bool) -> None:
+        """Give the turn, if it is free, to the first call that can have all of its turns.
+
+        A call that leaves without having had the turn can only unblock the one that is first after it.
+        """
+        if self.current is None:
+            candidates = chain(islice(self.waiting, 1), self.overtaking if was_released else ())
+            if turn := next(filter(Turn.can_start, candidates), None):
+                turn.start()
 
 
 Queues = dict[str, Queue]
@@ -83,7 +100,9 @@ class Turn:
         self.called = self.step_began = trio.current_time()
         self.started = trio.Event()
         #: The unfinished calls that its function has made, in any task.
-        self.nested: list[Turn] = []
+        self.nested: set[Turn] = set()
+        # Those of them that the function itself awaits.
+        self._awaited: list[Turn] = []
         self._task = trio.lowlevel.current_task()
         self._caller = on_behalf_of.get() or self._task
 
@@ -102,7 +121,7 @@ class Turn:
         self.begin(Step.READ)
         self.reminder = Reminder()
         for queue in self.queues.values():
-            del queue.waiting[self]
+            queue.remove(self)
             queue.current = self
         self.started.set()
 
@@ -119,15 +138,25 @@ class Turn:
         finally:
             _deciding.reset(token)
 
+    def add_nested(self, turn: Turn) -> None:
+        self.nested.add(turn)
+        if turn._caller is self._task:
+            self._awaited.append(turn)
+
+    def remove_nested(self, turn: Turn) -> None:
+        self.nested.remove(turn)
+        if turn._caller is self._task:
+            self._awaited.remove(turn)
+
     def refuse_cycle(self) -> None:
         """Raise `RuntimeError` if this call would wait for itself."""
-        chains: list[list[Turn]] = [[self]]
+        paths: list[list[Turn]] = [[self]]
         seen = set()
-        while chains:
-            chain = chains.pop()
-            for turn in chain[-1].find_blockers():
+        while paths:
+            path = paths.pop()
+            for turn in path[-1].find_blockers():
                 if turn is self:
-                    streams = " -> ".join(each.streams for each in chain if each.step is not Step.QUEUE)
+                    streams = " -> ".join(each.streams for each in path if each.step is not Step.QUEUE)
                     raise RuntimeError(
                         f"a command for stream {self.streams} cannot wait for itself: the functions for {streams} -> "
                         f"{self.streams} would each wait for the next; use load in the function, or let a listener "
@@ -136,13 +165,13 @@ class Turn:
                 # Each connection of a face has its own thread, so another cycle may exist for a moment.
                 if turn not in seen:
                     seen.add(turn)
-                    chains.append([*chain, turn])
+                    paths.append([*path, turn])
 
     def find_blockers(self) -> list[Turn]:
         """Return the calls that surely have to end before this one can."""
         if self.step is Step.QUEUE:
             return [turn for queue in self.queues.values() if (turn := queue.current) is not None]
-        return [turn for turn in self.nested if turn._caller is self._task]  # noqa: SLF001 - the same class
+        return self._awaited.copy()
 
 
 def enclosing_turn() -> Turn | None:
@@ -158,10 +187,10 @@ async def take_turn(streams: Mapping[str, Queues]) -> AsyncIterator[Turn]:
     """
     turn = Turn({stream: queues.setdefault(stream, Queue()) for stream, queues in streams.items()})
     for queue in turn.queues.values():
-        queue.waiting[turn] = None
+        queue.add(turn)
     try:
         if turn.outer is not None:
-            turn.outer.nested.append(turn)
+            turn.outer.add_nested(turn)
             turn.refuse_cycle()
         if turn.can_start():
             turn.start()
@@ -169,7 +198,7 @@ async def take_turn(streams: Mapping[str, Queues]) -> AsyncIterator[Turn]:
         yield turn
     finally:
         if turn.outer is not None:
-            turn.outer.nested.remove(turn)
+            turn.outer.remove_nested(turn)
         _leave(turn, streams)
 
 
@@ -180,8 +209,8 @@ def _leave(turn: Turn, streams: Mapping[str, Queues]) -> None:
         if queue.current is turn:
             queue.current = None
         else:
-            del queue.waiting[turn]
+            queue.remove(turn)
     for stream, queue in turn.queues.items():
-        queue.pass_on()
+        queue.pass_on(was_released=turn.started.is_set())
         if queue.current is None and not queue.waiting:
             del streams[stream][stream]

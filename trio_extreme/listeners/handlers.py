@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from enum import Enum
@@ -17,6 +18,12 @@ from trio_extreme.errors import InvalidArgument, UnknownEventType, refuse
 from trio_extreme.listeners.typed import with_body
 from trio_extreme.model.bodies import converter
 from trio_extreme.model.events import Event
+from trio_extreme.model.unreadable import is_error_of_parsing
+
+logger = logging.getLogger("trio_extreme.listeners")
+
+_MAX_FOREIGN_TYPES = 1000
+"""How many names one `Handlers` logs. Other programs choose them, so there must be a limit."""
 
 Handler: TypeAlias = Callable[[Any], Awaitable[object]] | Callable[[Any, Any], Awaitable[object]]
 """`handle(event)`, or `handle(event, db)` with a transactional store. With `batch=` it gets a list of events."""
@@ -52,6 +59,8 @@ class Handlers:
 
     # `types`, if their `decode` is the user's, which may know more names than they list.
     _decoder: EventTypes[Any] | None = None
+    # The unknown names for which that `decode` has failed.
+    _foreign: frozenset[str] = frozenset()
 
     def __init__(self, types: EventTypes[Any] | None = None, *, strict: bool = False) -> None:
         if not isinstance(types, EventTypes | None):
@@ -110,7 +119,7 @@ class Handlers:
     def _find(self, event: Event) -> tuple[Callable[..., Awaitable[object]], Event]:
         """Return the function for an event, and the event as that function gets it."""
         handler, cls = self._by_type.get(event.type, self._otherwise)
-        if self._decoder is not None and (cls is not None or self._is_unknown(event, self._decoder)):
+        if self._decoder is not None and (cls is not None or self._is_unlisted(event, self._decoder)):
             return self._find_by_body(event, self._decoder)
         if cls is not None:
             event = with_body(event, event.parse(cls) if self._types is None else self._types.decode(event))
@@ -121,14 +130,43 @@ class Handlers:
     def _is_unknown(self, event: Event, types: EventTypes[Any]) -> bool:
         return not (event.type in types or event.type in self._by_type or event.is_system)
 
+    def _is_unlisted(self, event: Event, types: EventTypes[Any]) -> bool:
+        """Return whether only `decode` can tell the class of an event. An overridden `__contains__` gives no class."""
+        return not (EventTypes.__contains__(types, event.type) or event.type in self._by_type or event.is_system)
+
+    def _call_decode(self, event: Event, types: EventTypes[Any]) -> object:
+        """Return what the user's `decode` makes of an event, or None if the event is to be skipped."""
+        try:
+            return types.decode(event)
+        except UnknownEventType:
+            if self._required is not None and (event.type in self._by_type or event.type not in types):
+                raise
+        except Exception as error:
+            if event.type in types or is_error_of_parsing(error):
+                raise
+            self._log_foreign(event, types, error)
+            if self._required is not None:
+                raise UnknownEventType(event.stream, event.number, event.type) from error
+        return None
+
+    def _log_foreign(self, event: Event, types: EventTypes[Any], error: Exception) -> None:
+        if event.type not in self._foreign and len(self._foreign) < _MAX_FOREIGN_TYPES:
+            self._foreign |= {event.type}
+            # The error's text may quote the event's data.
+            logger.warning(
+                "%s.decode raised %s for event %d of stream %r, so its type %r is treated as unknown. If this program "
+                "should handle that type, add it to the EventTypes, or override __contains__; otherwise put it into "
+                "ignore= (further events of this type are not logged)",
+                type(types).__name__,
+                type(error).__name__,
+                event.number,
+                event.stream,
+                event.type,
+            )
+
     def _find_by_body(self, event: Event, types: EventTypes[Any]) -> tuple[Callable[..., Awaitable[object]], Event]:
         """Like `_find`, but the class of the body that `decode` returns comes before the event's name."""
-        try:
-            body = types.decode(event)
-        except UnknownEventType:
-            if self._required is not None:
-                raise
-            body = None
+        body = self._call_decode(event, types)
         if body is not None:
             try:
                 name = types.names(type(body))[0]
