@@ -883,7 +883,8 @@ class Aggregates(Generic[_S, _E]):
         are stored only if no stream has changed, including those whose list is empty.
 
         The arguments, promises and errors are those of `decide`, and `expected` is for `stream`. The command is a
-        repeat if any stream has its events. To confirm a refusal, it needs the right to write each stream.
+        repeat if any stream has its events. So in a loop over recipients with one `cause`, put the recipient into
+        `purpose`. To confirm a refusal, it needs the right to write each stream.
 
         It needs gRPC and a server from 26.0.3, or raises `Unsupported` before the function runs. Names, types and
         metadata have the limits of `Connection.append_atomically`.
@@ -909,8 +910,8 @@ class Listener:
     - `on_error`: `Retry`, `Skip`, `Park` or `Stop`. None ends `run` with the handler's exception, and the event counts
       as not handled
     - `concurrency`, `key`: handle this many events at a time. Events with the same key stay in order; without `key`
-      there is no order. Other keys go on past a slow event, for up to 10,000 events or 32 MiB, and that many can come
-      again after a crash
+      there is no order. Other keys run at most `4 * concurrency` events ahead of a key with a backlog. While one call
+      is slow or being retried, they go on for up to 10,000 events or 32 MiB. That many can come again after a crash
     - `partitions`: divide the events into this many partitions, up to 256, which run side by side and which all
       replicas share, with or without `standby`. It needs a store in PostgreSQL. `key` returns a string, bytes, an
       integer or a UUID, by default the event's stream. `concurrency` limits the transactions that a replica runs at a

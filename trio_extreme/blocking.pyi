@@ -643,8 +643,7 @@ class Transaction:
 class _ListIterator(Generic[_T]):
     """An iterator over items that `_take` fetches in lists. One thread at a time may use it.
 
-    Each item is a point where the thread can be cancelled, which loses no item. Other threads run whenever a list is
-    fetched, and after `TURN` seconds of a loop whose body never waits.
+    Each item is a point where the thread can be cancelled, which loses no item.
     """
 
     def __iter__(self) -> Self:
@@ -851,7 +850,8 @@ class Aggregates(Generic[_S, _E]):
         """Return the state of a stream and the number of its last event, which is NO_STREAM for a new stream.
 
         It waits for earlier commands of this object for the stream, except in the function of a command and in threads
-        that such a function has started. It stores nothing. So, like any read, it may lag on a follower or during an
+        to which such a function has passed its context, as with `contextvars.copy_context().run`.
+        It stores nothing. So, like any read, it may lag on a follower or during an
         election. Raises `HistoryIncomplete`, `StreamDeleted`, and the errors of `EventTypes.decode` and of a read.
         """
 
@@ -886,7 +886,8 @@ class Aggregates(Generic[_S, _E]):
         are stored only if no stream has changed, including those whose list is empty.
 
         The arguments, promises and errors are those of `decide`, and `expected` is for `stream`. The command is a
-        repeat if any stream has its events. To confirm a refusal, it needs the right to write each stream.
+        repeat if any stream has its events. So in a loop over recipients with one `cause`, put the recipient into
+        `purpose`. To confirm a refusal, it needs the right to write each stream.
 
         It needs gRPC and a server from 26.0.3, or raises `Unsupported` before the function runs. Names, types and
         metadata have the limits of `Connection.append_atomically`.
@@ -912,8 +913,8 @@ class Listener:
     - `on_error`: `Retry`, `Skip`, `Park` or `Stop`. None ends `run` with the handler's exception, and the event counts
       as not handled
     - `concurrency`, `key`: handle this many events at a time. Events with the same key stay in order; without `key`
-      there is no order. Other keys go on past a slow event, for up to 10,000 events or 32 MiB, and that many can come
-      again after a crash
+      there is no order. Other keys run at most `4 * concurrency` events ahead of a key with a backlog. While one call
+      is slow or being retried, they go on for up to 10,000 events or 32 MiB. That many can come again after a crash
     - `partitions`: divide the events into this many partitions, up to 256, which run side by side and which all
       replicas share, with or without `standby`. It needs a store in PostgreSQL. `key` returns a string, bytes, an
       integer or a UUID, by default the event's stream. `concurrency` limits the transactions that a replica runs at a

@@ -332,6 +332,15 @@ def test_blocking_acks_the_event_that_was_finished_in_a_cancelled_scope(settings
     assert rest_of_group(settings) == ([1, 2, 3, 4], [])
 
 
+def test_a_thread_that_is_cancelled_can_still_ack(settings):
+    with blocking.open_connection(settings) as conn, consume(conn) as events:
+        event = next(events)
+        with blocking.CancelScope() as scope:
+            scope.cancel()
+            events.ack(event)
+    assert rest_of_group(settings) == ([1, 2, 3, 4], [])
+
+
 def test_blocking_acks_if_the_programs_own_handler_lets_the_work_continue(settings, ctrl_c):
     with blocking.open_connection(settings) as conn:
         events = consume(conn, auto_ack=True)

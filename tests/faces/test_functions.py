@@ -3,7 +3,7 @@
 import asyncio
 import threading
 from contextlib import suppress
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
 from types import SimpleNamespace
 
 import anyio
@@ -17,6 +17,7 @@ from tests.faces.using import (
     cancel,
     handled_by,
     in_face,
+    in_thread,
     opened,
     rest_of_group,
     start,
@@ -519,3 +520,16 @@ def test_the_end_of_a_loop_during_get_credentials_harms_no_later_call(settings):
     conn = aio.open_connection(asking(settings, get_credentials))
     asyncio.run(leave_early())
     AIO.run(again())
+
+
+def test_a_blocking_load_does_not_wait_in_a_thread_that_has_the_context_as_its_docstring_says(settings):
+    def count(_):
+        loaded.append(in_thread(copy_context().run, accounts.load, "a").result(PATIENCE))
+        return [Deposited(1)]
+
+    loaded = []
+    with blocking.open_connection(settings) as conn:
+        accounts = blocking.Aggregates(conn, TYPES, initial=Account, evolve=evolve)
+        accounts.decide("a", count)
+    assert loaded == [(Account(), -1)]
+    assert "has passed its context" in blocking.Aggregates.load.__doc__

@@ -1,13 +1,15 @@
 """A signal handler can raise at any call. Here a profiler raises instead, at one call after another."""
 
+import asyncio
 import gc
 import sys
 from itertools import count
 
 import pytest
+import trio
 
 from tests.faces.using import BLOCKING, PATIENCE, handled_by, in_thread, store_for, write
-from trio_extreme import STOP, CheckpointError, MemoryCheckpoints, blocking
+from trio_extreme import STOP, CheckpointError, MemoryCheckpoints, aio, blocking
 
 # As with a real signal, an exception can come before a coroutine has started.
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:coroutine .* never awaited")]
@@ -80,3 +82,44 @@ def test_later_calls_and_close_work_after_an_exception_at_any_moment(settings, k
     write(settings, 2)
     # In a thread, so that a hang fails only this test.
     assert in_thread(run_interrupted, settings, kind, second, step, make_store).result(3 * PATIENCE) > 100
+
+
+def exit_from_aio_listener(settings, moment):
+    """Exit at this call of the library's in a listener that has handled an event. Return the last that was handled."""
+    calls, handled, store = count(1), [], MemoryCheckpoints()
+    frames = set()
+
+    def profile(frame, event, argument):
+        is_ours = frame.f_globals.get("__name__", "").startswith("trio_extreme.")
+        # Python handles no signal when it resumes a coroutine.
+        if is_ours and (event == "c_return" or (event == "call" and frame not in frames)) and next(calls) == moment:
+            raise SystemExit
+        frames.add(frame)
+
+    async def handle(event):
+        handled.append(event.number)
+        if event.number == 0:
+            caller = sys._getframe()
+            while caller := caller.f_back:
+                frames.add(caller)
+            sys.setprofile(profile)
+        await asyncio.sleep(0)
+        assert event.number < 20, "the exit was lost"
+
+    async def main():
+        async with aio.open_connection(settings) as conn:
+            await aio.Listener(conn, "people", handle, checkpoints=store).run()
+
+    with pytest.raises(SystemExit):
+        asyncio.run(main())
+    assert handled == list(range(len(handled)))
+    assert handled_by(trio.run(store.load, "people")) <= len(handled)
+    return handled[-1]
+
+
+def test_an_exit_at_any_moment_ends_a_program_with_a_busy_aio_listener(settings):
+    write(settings, 30)
+    for moment in count(1):
+        if in_thread(exit_from_aio_listener, settings, moment).result(PATIENCE) >= 3:
+            break
+    assert moment > 40

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from contextvars import Context
 from functools import partial
 from typing import Any
 
@@ -44,48 +44,83 @@ class AsyncioCallback(Callback):
 
 
 class _Mirror:
-    """The asyncio task that runs the callbacks of one Trio task, so that a transaction stays in one task."""
+    """The asyncio task that runs the callbacks of one Trio task, so that a transaction stays in one task.
 
-    def __init__(self, context: Context, ended: Callable[[_Mirror], None]) -> None:
-        self.callbacks: asyncio.Queue[Callback | None] = asyncio.Queue()
-        self._running: Callback | None = None
-        self._context = context.copy()
+    A signal handler can end that task at any line, as with `sys.exit()`. So a callback stays in the queue until it has
+    run, and another task takes over. Running a callback again only wakes its Trio task.
+    """
+
+    def __init__(self, call: AsyncioCall, ended: Callable[[_Mirror], None]) -> None:
+        self._call = call
+        self._context = call.context.copy()
         self._ended = ended
-        self._start()
+        self._callbacks: deque[Callback] = deque()
+        self._running: Callback | None = None
+        self._is_ending = False
+        self._task: asyncio.Task[None] | None = None
+        self._woken: asyncio.Future[None] | None = None
+
+    def put(self, callback: Callback) -> None:
+        self._callbacks.append(callback)
+        self._wake()
+
+    def _wake(self) -> None:
+        if self._task is None:
+            self._start()
+        elif self._woken is not None and not self._woken.done():
+            self._woken.set_result(None)
 
     def _start(self) -> None:
-        self._task = asyncio.get_running_loop().create_task(self._serve(), name="trio_extreme", context=self._context)
+        self._task = self._call.loop.create_task(self._serve(), name="trio_extreme", context=self._context)
+        self._task.add_done_callback(self._after_task)
+
+    def _after_task(self, task: asyncio.Task[None]) -> None:
+        self._running = None
+        _serving.pop(task, None)
         # `asyncio.run` cancels every task at its end, even one that has not begun.
-        self._task.add_done_callback(lambda task: self._start() if task.cancelled() else self._ended(self))
+        error = None if task.cancelled() else task.exception()
+        if error is not None and not isinstance(error, SystemExit | KeyboardInterrupt):
+            # The loop itself raises only those two.
+            self._call.interrupt(error)
+        if self._is_ending and not self._callbacks:
+            self._ended(self)
+        else:
+            self._start()
 
     async def _serve(self) -> None:
         task = asyncio.current_task()
         assert task is not None
-        while True:
+        while self._callbacks or not self._is_ending:
             while task.uncancel():
                 pass
-            try:
-                callback = await self.callbacks.get()
-            except asyncio.CancelledError:  # noqa: ASYNC103 - the call is cancelled too, and needs this task to clean up
-                continue  # noqa: ASYNC104
-            if callback is None:
-                return
-            self._running, _serving[task] = callback, callback.task
+            if not self._callbacks:
+                self._woken = task.get_loop().create_future()
+                # If the call is cancelled too, it needs this task to clean up.
+                with suppress(asyncio.CancelledError):
+                    await self._woken
+                continue
+            self._running = callback = self._callbacks[0]
+            _serving[task] = callback.task
             await callback.run()
             self._running = None
+            self._callbacks.popleft()
             del _serving[task]
-            pace(callback.call.home.thread, task.get_loop())
+            pace(self._call.home.thread, task.get_loop())
 
-    def interrupt(self, callback: Callback) -> None:
-        if self._running is callback:
-            callback.is_interrupted = True
-            self._task.cancel()
+    def interrupt(self, callback: Callback) -> bool:
+        """Cancel a callback if it is running, and return whether it is."""
+        if self._task is None or self._running is not callback:
+            return False
+        callback.is_interrupted = True
+        self._task.cancel()
+        return True
 
     def end(self) -> None:
         if self._running is not None:
             # Trio's thread has crashed.
             self.interrupt(self._running)
-        self.callbacks.put_nowait(None)
+        self._is_ending = True
+        self._wake()
 
 
 class AsyncioCall(Call):
@@ -102,7 +137,8 @@ class AsyncioCall(Call):
         self._by_task: dict[Task, _Mirror] = {}
         self._mirrors: set[_Mirror] = set()
         self._messages: tuple[Callable[[], object], ...] = ()
-        self._is_over = False
+        # The first is set in Trio's thread, and the second when the loop has got all earlier messages.
+        self._has_ended = self._is_over = False
         self._woken: asyncio.Future[None] | None = None
         # The task that waits, and its requests to cancel from before this call.
         self._waiter: asyncio.Task[Any] | None = None
@@ -136,6 +172,9 @@ class AsyncioCall(Call):
                 await self._woken
             except asyncio.CancelledError as cancellation:  # noqa: ASYNC103 - `_outcome` raises it
                 self.interrupt(cancellation)
+                if self._has_ended:
+                    # A signal handler may have raised while the loop first got that news.
+                    self.end()
             if self._messages:
                 self._call_messages()
         self._waiter = None
@@ -212,6 +251,7 @@ class AsyncioCall(Call):
         self._soon(partial(self._receive_message, function))
 
     def end(self) -> None:
+        self._has_ended = True
         self._soon(self._end_mirrors)
 
     def _soon(self, function: Callable[[], object]) -> None:
@@ -223,22 +263,25 @@ class AsyncioCall(Call):
         if callback.task not in self._by_task:
             for ended in [task for task in self._by_task if frame_of(task) is None]:
                 self._by_task.pop(ended).end()
-            self._by_task[callback.task] = mirror = _Mirror(self.context, self._forget)
-            self._mirrors.add(mirror)
-        self._by_task[callback.task].callbacks.put_nowait(callback)
+            self._mirrors.add(mirror := _Mirror(self, self._forget))
+            self._by_task[callback.task] = mirror
+        self._by_task[callback.task].put(callback)
 
     def _receive_message(self, function: Callable[[], object]) -> None:
         self._messages += (function,)
         self._wake()
 
     def _interrupt_callback(self, callback: Callback) -> None:
-        if mirror := self._by_task.get(callback.task):
-            mirror.interrupt(callback)
+        mirror = self._by_task.get(callback.task)
+        if mirror is None or not mirror.interrupt(callback):
+            # A signal handler may have raised while it was first received.
+            self._receive(callback)
 
     def _end_mirrors(self) -> None:
         self._is_over = True
-        while self._by_task:
-            self._by_task.popitem()[1].end()
+        self._by_task.clear()
+        for mirror in self._mirrors:
+            mirror.end()
         self._wake()
 
     def _forget(self, mirror: _Mirror) -> None:
