@@ -92,3 +92,10 @@ def test_a_package_that_fails_to_import_is_not_reported_as_missing(package, sour
     errors = errors_of(USES[package], tmp_path)
     assert cause in errors.splitlines()[-1]
     assert "pip install" not in errors
+
+
+def test_a_project_may_have_its_own_secrets_module(tmp_path):
+    (tmp_path / "secrets.py").write_text('PASSWORD = "changeit"', "utf-8")
+    modules = "trio_extreme.aio, trio_extreme.blocking, trio_extreme.browsing.serving, trio_extreme.cli.demo"
+    program = f"import sys, {modules}\n{PLAIN_PROGRAM}\nassert 'secrets' not in sys.modules"
+    subprocess.run([sys.executable, "-c", program], cwd=tmp_path, capture_output=True, check=True)

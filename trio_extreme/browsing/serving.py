@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from hmac import compare_digest
-from secrets import token_urlsafe
+from os import urandom
 
 import trio
 
@@ -20,7 +20,7 @@ async def serve_page(
     The address has a token, since every program and user of this machine can reach the port. Raises `OSError` if the
     port is taken.
     """
-    token = token_urlsafe()
+    token = urandom(24).hex()
 
     async def answer(request: Request) -> Response:
         given, slash, path = request.target.removeprefix("/").partition("/")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import secrets
+import os
 from collections.abc import Callable
 from functools import partial
 
@@ -70,7 +70,7 @@ async def _demo(repo: str, count: int | None, version: str, target: Target | Non
             raise CommandFailed(msg, "trio-extreme demo in a folder that is not a repository: it makes up commits")
         notice("there is no git repository here, so the commits are made up")
         commits = [b"author Pera\n\nChange number %d\n" % number for number in range(min(count or EXAMPLES, EXAMPLES))]
-    stream = f"demo-{secrets.token_hex(4)}"
+    stream = f"demo-{os.urandom(4).hex()}"
     if target is not None:
         async with connect(target) as conn:
             notice(f"{counted(len(commits), 'commit')} to stream {stream} at {target.address}")
