@@ -118,6 +118,25 @@ def test_doctor_finds_parked_events_that_the_server_has_not_counted(server):
     assert "has 1 parked event;" in run("doctor --strict").json_lines(1)[-1]["says"]
 
 
+@pytest.mark.parametrize("server_options", [{"version": "23.10"}])
+def test_parked_events_are_counted_also_when_the_group_has_got_a_checkpoint_since_it_was_loaded(server):
+    async def work(conn):
+        await conn.create_persistent("jobs", "g", EAGER)
+        await conn.append("$persistentsubscription-jobs::g-parked", [NewEvent("$>", b"0@jobs") for _ in range(2)])
+        await conn.append("jobs", numbered(2))
+        async with conn.subscribe_persistent("jobs", "g") as events:
+            for _ in range(2):
+                await events.ack(await anext(events))
+        async with conn.subscribe("$persistentsubscription-jobs::g-checkpoint") as checkpoints:
+            await anext(checkpoints)
+
+    server.call(work)
+    assert run("group list").values("parked") == [(0,)]
+    assert run("group info jobs g").values("parked") == [(2,)]
+    assert run("group info jobs g --url", server.admin_url.replace("admin:", "ops:")).values("parked") == [(0,)]
+    assert "has 2 parked events;" in run("doctor --strict").json_lines(1)[-1]["says"]
+
+
 @pytest.mark.parametrize("server_options", [{}])
 def test_doctor_is_strict_about_what_it_could_not_see(server, closed_port):
     assert run("doctor --strict").code == 0

@@ -1,4 +1,4 @@
-"""A repeated cut-over moves every group on, and the target shows how many events it has parked."""
+"""A repeated cut-over moves every group on, and says if the target will not count its parked events."""
 
 import pytest
 import trio
@@ -44,10 +44,15 @@ async def work(servers, stream, kinds):
     await consume(servers.old, stream, "g", park=lambda event: event.type.isupper())
 
 
-async def test_the_node_counts_parked_events_when_it_loads_a_group(servers):
+async def test_the_node_counts_parked_events_when_it_loads_a_group_that_has_a_checkpoint(servers):
     conn, node = servers.new, servers.new_node
     await conn.create_persistent("s", "g", EAGER)
     await conn.append("$persistentsubscription-s::g-parked", [NewEvent("$>", b"0@s") for _ in range(2)])
+    assert await count_parked(node, "s") == 0
+    await conn.update_persistent("s", "g", EAGER)
+    assert await count_parked(node, "s") == 0
+    await conn.append("s", events("a"))
+    await consume(conn, "s", "g")
     assert await count_parked(node, "s") == 0
     await conn.update_persistent("s", "g", EAGER)
     assert await count_parked(node, "s") == 2
@@ -59,7 +64,7 @@ async def test_the_node_counts_parked_events_when_it_loads_a_group(servers):
     "strategy",
     [pytest.param(ConsumerStrategy.ROUND_ROBIN, marks=pytest.mark.long), ConsumerStrategy.PINNED_BY_CORRELATION],
 )
-async def test_each_cut_over_moves_the_group_and_its_count_of_parked_events(pair, stream, strategy):
+async def test_each_cut_over_moves_the_group_and_its_parked_events(pair, stream, strategy):
     # Without a new checkpoint, only the parked events change.
     settings = PINNED.replace(named_consumer_strategy=strategy, checkpoint_min_count=3, checkpoint_max_count=3)
     await pair.old.create_persistent(stream, "g", settings)
@@ -67,12 +72,13 @@ async def test_each_cut_over_moves_the_group_and_its_count_of_parked_events(pair
         await work(pair, stream, kinds)
         assert await pair.cut_over() == []
         assert await types(pair.new, f"$persistentsubscription-{stream}::g-parked") == parked
-        assert (await count_parked(pair.new_node, stream), await pair.differences()) == (len(parked), [])
+        assert (await count_parked(pair.new_node, stream), await pair.differences()) == (0, [])
+        assert pair.said(f"has parked events ({len(parked)}), but the target's own number will be 0")
     assert [event.type for event in await consume(pair.new, stream, "g")] == ["f"]
 
 
 @pytest.mark.slow
-async def test_a_group_with_a_filter_is_created_again_to_count_its_parked_events(servers):
+async def test_a_group_with_a_filter_is_not_loaded_again_for_its_parked_events(servers):
     old = servers.new
     async with (
         open_node(version="26.1", port=None) as node,
@@ -85,8 +91,10 @@ async def test_a_group_with_a_filter_is_created_again_to_count_its_parked_events
         await old.append("s", events(*"ab"))
         await servers.cut_over()
         await old.append("$persistentsubscription-$all::g-parked", NewEvent("$>", b"0@s"))
+        changes = await new.last_number("$persistentSubscriptionConfig")
         await servers.cut_over()
-        assert await count_parked(node, ALL) == 1
+        assert await new.last_number("$persistentSubscriptionConfig") == changes
+        assert servers.said("has parked events (1), but the target's own number will be 0")
         assert [event.type for event in await consume(new, ALL, "g")] == ["a", "b"]
 
 
@@ -108,7 +116,18 @@ async def test_a_kill_after_the_deletion_of_a_pinned_group_loses_no_parked_event
     assert await read(pair.new, "$persistentsubscription-job-1::g-parked") == []
     await work(pair, "job-1", "D")
     await pair.cut_over()
-    assert (await count_parked(pair.new_node, "job-1"), await pair.differences()) == (2, [])
+    assert (await types(pair.new, "$persistentsubscription-job-1::g-parked"), await pair.differences()) == ("BD", [])
+
+
+@pytest.mark.slow
+async def test_a_group_with_a_checkpoint_on_the_target_is_loaded_again_to_count_its_parked_events(pair):
+    await pair.old.create_persistent("job-1", "g", EAGER.replace(start_from=START))
+    await work(pair, "job-1", "aB")
+    await pair.cut_over()
+    await consume(pair.new, "job-1", "g")
+    pair.notices.clear()
+    await pair.cut_over()
+    assert (await count_parked(pair.new_node, "job-1"), pair.said("own number")) == (1, False)
 
 
 @pytest.mark.slow

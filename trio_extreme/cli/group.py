@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import asdict, fields
+from contextlib import suppress
+from dataclasses import asdict, fields, replace
 from typing import Any
 
 import click
 
 from trio_extreme.admin.admin import Admin
 from trio_extreme.admin.backlog import count_backlog, needs_last_number
+from trio_extreme.cli.health import count_parked
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.cli.shared.event_json import parked_keys
 from trio_extreme.cli.shared.event_output import FORMAT_KEYS, EventPrinter, print_options
@@ -35,7 +37,7 @@ from trio_extreme.copying.servers import Server
 from trio_extreme.errors import AccessDenied, GroupNotFound, TrioExtremeError
 from trio_extreme.model.events import Event
 from trio_extreme.model.filters import Filter
-from trio_extreme.model.groups import GroupSummary
+from trio_extreme.model.groups import GroupDetails, GroupSummary
 from trio_extreme.model.values import ALL, Place, Position
 
 _EPILOG = """\
@@ -228,8 +230,8 @@ async def replay_parked(admin: Admin, *, stream: str, group: str, stop_at: int |
 
 _LIST_EPILOG = f"""\
 Keys of a JSON line: stream, group, status, consumers, in_flight, processed,
-checkpoint and last_known (event numbers, positions for $all, or null), parked (how
-many, or null if the server does not say).
+checkpoint and last_known (event numbers, positions for $all, or null), parked (the
+server's number, or null if it has none; `group info` counts them).
 {WEB_EPILOG}"""
 _INFO_EPILOG = f"""\
 Keys of the JSON line: those of `group list`, and settings, connections, waiting,
@@ -290,11 +292,14 @@ def _describe(summary: GroupSummary) -> str:
 async def info(target: Target, *, stream: str, group: str) -> None:
     """Show the settings of a group, its consumers, and how many events are waiting, in flight and parked.
 
-    If the group is behind, the server does not know how many wait. Then they are counted from its checkpoint.
+    If the group is behind, the server does not know how many wait. Then they are counted from its checkpoint. Parked
+    events are counted in their stream if you may read it, because the server's number can be 0 after a restart or a
+    migration.
     """
     async with connect_web(target) as admin:
         details = await admin.group(stream, group)
-    backlog = count_backlog(details, await _find_last_number(target, stream) if needs_last_number(details) else None)
+    details, last = await _count_in_streams(target, details)
+    backlog = count_backlog(details, last)
     settings = {} if details.settings is None else _keys(details.settings)
     keys = _keys(details.summary) | asdict(details) | {"settings": settings or None}
     keys |= backlog._asdict() | {"buffered": details.waiting}
@@ -309,10 +314,16 @@ async def info(target: Target, *, stream: str, group: str) -> None:
     await write_result(keys, *lines)
 
 
-async def _find_last_number(target: Target, stream: str) -> int | None:
+async def _count_in_streams(target: Target, details: GroupDetails) -> tuple[GroupDetails, int | None]:
+    """Return the details with the parked events counted, and the last number of the stream if the backlog needs it."""
     try:
         async with connect(target) as conn:
-            return await conn.last_number(stream)
+            with suppress(AccessDenied):
+                details = replace(details, parked=await count_parked(conn, details))
+            return details, await conn.last_number(details.summary.stream) if needs_last_number(details) else None
     except (TrioExtremeError, CommandFailed) as error:
-        notice(f"more events may be waiting, because the end of the stream is unknown: {error}")
-        return None
+        if needs_last_number(details):
+            notice(f"more events may be waiting, because the end of the stream is unknown: {error}")
+        else:
+            notice(f"more events may be parked, because their stream cannot be read: {error}")
+        return details, None

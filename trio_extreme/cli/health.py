@@ -9,7 +9,7 @@ from trio_extreme.cli.shared.output import counted, quote
 from trio_extreme.cli.shared.target import Target, connect, connect_web
 from trio_extreme.client.connection import Connection
 from trio_extreme.copying.calls import run_concurrently
-from trio_extreme.errors import AccessDenied, GroupNotFound
+from trio_extreme.errors import AccessDenied, GroupNotFound, StreamDeleted
 from trio_extreme.model.groups import GroupDetails, GroupSummary
 
 
@@ -22,24 +22,22 @@ async def find_faulted(target: Target) -> list[str]:
 
 async def find_parked(target: Target) -> list[str]:
     """Return a sentence about each group that has parked events."""
+    found: list[GroupDetails] = []
     counts: dict[tuple[str, str], int] = {}
-    doubtful: list[GroupDetails] = []
 
     async def ask(summary: GroupSummary) -> None:
         # The server's list does not have this number.
         with suppress(GroupNotFound):
-            details = await admin.group(summary.stream, summary.group)
-            counts[summary.stream, summary.group] = details.parked or 0
-            # After a restart, servers count the parked events only of groups that have a checkpoint.
-            if details.parked is None or (not details.parked and summary.checkpoint is None):
-                doubtful.append(details)
+            found.append(await admin.group(summary.stream, summary.group))
+
+    async def count(details: GroupDetails) -> None:
+        counts[details.summary.stream, details.summary.group] = await count_parked(conn, details)
 
     async with connect_web(target) as admin:
         await run_concurrently(ask, await admin.groups())
-    if doubtful:
+    if found:
         async with connect(target) as conn:
-            for details in doubtful:
-                counts[details.summary.stream, details.summary.group] = await _count_parked(conn, details)
+            await run_concurrently(count, found)
     return [
         f"group {group!r} of {stream!r} has {counted(count, 'parked event')}; "
         f"see trio-extreme group parked{target.flag} -- {quote(stream)} {quote(group)}"
@@ -48,12 +46,17 @@ async def find_parked(target: Target) -> list[str]:
     ]
 
 
-async def _count_parked(conn: Connection, details: GroupDetails) -> int:
-    """Count a group's parked events in their stream. If the user may not read that, the server's number counts."""
+async def count_parked(conn: Connection, details: GroupDetails) -> int:
+    """Count a group's parked events in their stream. If the user may not read that, the server's number counts.
+
+    That number is 0 if the group had no checkpoint when the server loaded it, even if it has one now.
+    """
     name = f"$persistentsubscription-{details.summary.stream}::{details.summary.group}-parked"
     try:
         first = [event async for event in conn.read_stream(name, count=1, missing_ok=True, resolve_links=False)]
         last = await conn.last_number(name)
+    except StreamDeleted:
+        return 0
     except AccessDenied:
         if details.parked is None:
             raise

@@ -1,4 +1,4 @@
-"""Makes the target load a group: a server reads its checkpoint and counts its parked events only then.
+"""Makes the target load a group: a server reads its checkpoint only then, and counts its parked events if it has one.
 
 An update does that. But over gRPC, no update can keep the strategy `PINNED_BY_CORRELATION`. Such a group is deleted and
 created again. Its parked events go with it, and are restored before it is created, so that the next cut-over finishes
@@ -58,12 +58,11 @@ class GroupLoader:
         await self._delete()
         await self.create(restore)
 
-    async def recount(self, restore: RestoreParked) -> None:
-        """Make the server count the parked events of a group that has not handled anything on the target."""
+    async def recount(self) -> None:
+        """Make the server count the parked events of a group that has a checkpoint, if an update is possible."""
         # A group with a filter stores checkpoints past the events that wait, and an update would lose those.
-        if self._group.filter is not None or not await self._update():
-            await self._delete()
-            await self.create(restore)
+        if self._group.filter is None:
+            await self._update()
 
     async def _update(self) -> bool:
         try:

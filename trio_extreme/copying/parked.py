@@ -68,17 +68,19 @@ async def hide_parked(pair: Pair, stream: str) -> None:
         await MetadataWriter(pair, pair.entries[0]).replace(stream, {"$tb": end} | without_truncation(current), current)
 
 
-async def is_miscounted(target: Server, group: Group) -> bool:
-    """Return whether a group may show a wrong number of parked events. Servers count them when they load it."""
+async def find_miscount(target: Server, group: Group) -> tuple[int, int] | None:
+    """Return the number of a group's parked events and the number that the target shows, if the two differ."""
     stream = group.own_stream("parked")
     if await target.is_hard_deleted(stream) or await last_number(target.conn, stream) == NO_STREAM:
-        return False
+        return None
     first, last = await target.first_event(stream), await target.last_number(stream)
     count = 0 if first is None or last is None else last + 1 - first.number
+    # If the target cannot be asked, assume what it shows for a group without a checkpoint.
+    shown: int | None = 0
     with suppress(TrioExtremeError):
         async with target.open_admin() as admin:
-            return (await admin.group(group.stream, group.name)).parked not in (None, count)
-    return count > 0
+            shown = (await admin.group(group.stream, group.name)).parked
+    return None if shown is None or shown == count else (count, shown)
 
 
 async def leads_elsewhere(pair: Pair, stream: str) -> bool:

@@ -13,7 +13,7 @@ from trio_extreme.copying.groups import Group, find_start, read_groups
 from trio_extreme.copying.loading import GroupLoader
 from trio_extreme.copying.orphans import restarts_consumers
 from trio_extreme.copying.pair import Pair
-from trio_extreme.copying.parked import copy_parked, hide_parked, is_miscounted, uncover_parked
+from trio_extreme.copying.parked import copy_parked, find_miscount, hide_parked, uncover_parked
 from trio_extreme.copying.positions import Positions
 from trio_extreme.copying.selection import Selection
 from trio_extreme.errors import CheckpointError, Unsupported
@@ -26,6 +26,11 @@ UncopiedGroup: TypeAlias = tuple[str, str, PersistentSettings | None]
 BEGINS_AGAIN = (
     "{} begins again, without its parked events: the target's projection emits that stream anew, so the group gets "
     "the events that it has handled or parked too"
+)
+
+_MISCOUNTED = (
+    "{} has parked events ({:,}), but the target's own number will be {:,}: a server counts them only when it loads a "
+    "group that has a checkpoint. They can be replayed, and `trio-extreme group info` counts them"
 )
 
 _BEFORE_MOVE = "stop the writers first, let its consumers finish on the source, and then cut over"
@@ -127,8 +132,15 @@ class Placing:
         if has_parked and not is_ahead:
             if not is_in_log:
                 await copy_parked(self.pair, parked)
-            if await is_miscounted(self.pair.target, group):
-                await loader.recount(restore)
+            await self._check_count(group, loader, has_checkpoint=checkpoint == start)
+
+    async def _check_count(self, group: Group, loader: GroupLoader, *, has_checkpoint: bool) -> None:
+        miscount = await find_miscount(self.pair.target, group)
+        if miscount is not None and has_checkpoint:
+            await loader.recount()
+            miscount = await find_miscount(self.pair.target, group)
+        if miscount is not None:
+            self.notice(_MISCOUNTED.format(group, *miscount))
 
     def _warn_of_filter(self, group: Group, existing: Group | None) -> None:
         if group.filter is not None and group.checkpoint is not None:

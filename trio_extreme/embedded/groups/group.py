@@ -60,8 +60,6 @@ class Group:
         #: The number of deliveries since `began`.
         self.delivered = 0
         self.began = clock()
-        # Servers look at the parked stream only now. Afterwards they count what the group parks and replays.
-        self._parked = streams.parked_numbers(self.key)
         self._streams = streams
         self._clock = clock
         self._stored_at = -inf
@@ -75,6 +73,9 @@ class Group:
         milliseconds = settings.message_timeout_milliseconds
         self._timeout = inf if milliseconds == 0 and version.waits_forever_for_0 else milliseconds / 1000
         checkpoint, start = streams.checkpoint(self.key), settings.start_from
+        # Servers look at the parked stream only now, and only if there is a checkpoint. Afterwards they count what the
+        # group parks and replays.
+        self._parked = range(0) if checkpoint is None else streams.parked_numbers(self.key)
         #: True if it gets events as they are written.
         self.is_live = checkpoint is None and start < 0
         self._next = max(start, 0)
