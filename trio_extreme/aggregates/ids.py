@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from hashlib import sha256
-from os import urandom
+from random import SystemRandom
 from uuid import UUID, uuid4
 
 from trio_extreme.errors import InvalidArgument, refuse
@@ -24,6 +24,9 @@ _KEY_SIZE = 10
 _REST_SIZE = 6
 _VERSION = 0x80
 _VARIANT = 0x80
+
+randbits = SystemRandom().getrandbits
+"""It reads `os.urandom`. The module `secrets` would do, but projects hide it with a file of their own."""
 
 
 def identify(id: str | UUID | None, cause: RecordedEvent | None, purpose: str | None) -> tuple[str, ...]:
@@ -64,8 +67,8 @@ def key_of(id_bytes: bytes) -> bytes | None:
 
 def with_ids(events: Sequence[NewEvent], key: bytes) -> list[NewEvent]:
     """Return the events of a decision with new ids, which begin with the key of its command."""
-    # Not from `random`, which replicas may seed alike. Counting up makes the ids of one decision differ for sure.
-    first = int.from_bytes(urandom(_REST_SIZE))
+    # Not from a generator, which replicas may seed alike. Counting up makes the ids of one decision differ for sure.
+    first = randbits(8 * _REST_SIZE)
     rests = [(first + index) % 256**_REST_SIZE for index in range(len(events))]
     ids = [UUID(bytes_le=key + rest.to_bytes(_REST_SIZE)) for rest in rests]
     return [

@@ -29,8 +29,9 @@ BEGINS_AGAIN = (
 )
 
 _MISCOUNTED = (
-    "{} has parked events ({:,}), but the target's own number will be {:,}: a server counts them only when it loads a "
-    "group that has a checkpoint. They can be replayed, and `trio-extreme group info` counts them"
+    "persistent subscription {!r} of {!r} has parked events ({:,}), but the target's own number will be {:,}: a server "
+    "counts them only when it loads a group that has a checkpoint. They can be replayed, and `trio-extreme group info` "
+    "counts them"
 )
 
 _BEFORE_MOVE = "stop the writers first, let its consumers finish on the source, and then cut over"
@@ -140,7 +141,7 @@ class Placing:
             await loader.recount()
             miscount = await find_miscount(self.pair.target, group)
         if miscount is not None:
-            self.notice(_MISCOUNTED.format(group, *miscount))
+            self.notice(_MISCOUNTED.format(group.name, group.stream, *miscount))
 
     def _warn_of_filter(self, group: Group, existing: Group | None) -> None:
         if group.filter is not None and group.checkpoint is not None:
