@@ -12,7 +12,8 @@ import pytest
 def test_typed_events_cost_little_more_than_pydantic():
     command = [sys.executable, "-m", "benchmarks.typed"]
     output = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=True).stdout
-    quoted, *others = map(float, re.findall(r"([\d.]+) \|$", output, re.MULTILINE))
+    quoted, bare, defaults, *others = map(float, re.findall(r"([\d.]+) \|$", output, re.MULTILINE))
     assert quoted <= 2
-    assert len(others) == 5
-    assert max(others) <= 5
+    assert defaults <= 1.3
+    assert len(others) == 4
+    assert max(bare, *others) <= 5

@@ -17,6 +17,11 @@ async def _call_inline(function, *arguments, **_):
     return function(*arguments)
 
 
+def _look_up(host, port, *_, **__):
+    """Stand in for DNS. A node in memory ignores the host."""
+    return [(2, 1, 6, "", (host, port))]
+
+
 def simulate(scene, line, *more, seconds=3600, stdin=b""):
     """Run a command inside the block of `scene()`, which yields a function like `node.connect`.
 
@@ -26,7 +31,7 @@ def simulate(scene, line, *more, seconds=3600, stdin=b""):
 
     async def run_in_scene(command):
         async with scene() as connect:
-            with patch("trio.open_tcp_stream", connect), limit:
+            with patch("trio.open_tcp_stream", connect), patch("socket.getaddrinfo", _look_up), limit:
                 limit.deadline = trio.current_time() + seconds
                 await command()
 

@@ -13,7 +13,8 @@ import trio
 from trio_extreme.engine.gossip import EXTERNAL_TCP
 from trio_extreme.errors import ConnectFailed, ConnectionLost, InvalidArgument, TrioExtremeError
 from trio_extreme.model.settings import Settings, spelling_of
-from trio_extreme.net.transport import TCP_PORT_HINT, Address, Connect, start_tls
+from trio_extreme.net.names import LOOKUP_TIMEOUT
+from trio_extreme.net.transport import TCP_PORT_HINT, Address, Connect, resolve, start_tls
 
 logger = logging.getLogger("trio_extreme.connection")
 
@@ -25,6 +26,11 @@ KEPT_ATTEMPTS = 100
 def only_node(settings: Settings) -> Address:
     """Return the address of a single node."""
     return Address(settings.host, settings.port, settings.tls_server_name or settings.host)
+
+
+def lookup_timeout(settings: Settings) -> float:
+    """Return the seconds for a DNS lookup, which do not count towards the time for connecting."""
+    return max(LOOKUP_TIMEOUT, settings.connect_timeout)
 
 
 async def open_stream(
@@ -40,8 +46,9 @@ async def open_stream(
     seconds = settings.connect_timeout
     stream = None
     try:
+        connect_there = await resolve(connect, host, port, lookup_timeout(settings))
         with trio.fail_after(seconds):
-            stream = await connect(host, port)
+            stream = await connect_there()
             if settings.tls:
                 return await start_tls(stream, settings.tls, name, http2=settings.grpc, spelling=spelling)
             return stream

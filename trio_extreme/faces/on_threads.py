@@ -183,7 +183,8 @@ class ThreadCall(Call):
 
     @classmethod
     async def call_aside(cls, home: Home, function: Callable[[], Any]) -> Any:  # noqa: ARG003 - any thread will do
-        result = await trio.to_thread.run_sync(function, abandon_on_cancel=True)
+        # Reconnecting must not wait for the default limiter.
+        result = await trio.to_thread.run_sync(function, abandon_on_cancel=True, limiter=trio.CapacityLimiter(1))
         # Settings can be shared with a program on Trio.
         return await result if isawaitable(result) else result
 

@@ -15,6 +15,7 @@ from typing import Any
 from urllib.parse import parse_qsl, unquote
 
 from trio_extreme.errors import InvalidArgument, refuse
+from trio_extreme.model.certificate_files import load_context
 from trio_extreme.model.spelling import Spelling
 from trio_extreme.model.urls import (
     Parser,
@@ -135,9 +136,7 @@ def _make_tls(found: dict[str, Any]) -> bool | ssl.SSLContext | None:
     if verifies and ca_file is None and cert_file is None:
         return True
     try:
-        context = ssl.create_default_context(cafile=ca_file)
-        if cert_file is not None:
-            context.load_cert_chain(cert_file, key_file)
+        context = load_context(ca_file, cert_file, key_file)
     except (OSError, ValueError) as error:
         msg = f"url: tlsCaFile, userCertFile and userKeyFile must be files in PEM format ({error})"
         if cert_file is not None and key_file is None:

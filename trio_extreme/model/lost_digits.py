@@ -45,7 +45,8 @@ class LostDigits:
                 exact, rounded = Decimal(text.decode()), Decimal(repr(number))
                 if rounded in decimals and exact not in decimals:
                     self._is_needed = False
-                    _warn(type(body))
+                    cls: type = type(body)
+                    _warn(cls)
                     return
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import ssl
 import warnings
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -12,6 +13,7 @@ from math import inf
 from typing import Any, Literal, TypeAlias, cast
 
 from trio_extreme.errors import InvalidArgument, refuse
+from trio_extreme.model.certificate_files import load_context
 from trio_extreme.model.connection_strings import DOTNET_SPELLING, FIRST_KEY, parse_connection_string
 from trio_extreme.model.grpc_urls import GRPC_SCHEME, GRPC_SPELLING, parse_grpc_url
 from trio_extreme.model.nodes import (
@@ -97,10 +99,11 @@ class Settings:
     tls_server_name: str = ""
     #: TLS for gossip and the web interface, which are HTTP: None for the same as `tls`, False for none.
     gossip_tls: bool | ssl.SSLContext | None = None
-    #: Time for one node to answer a gossip request.
+    #: Time for one node to answer a gossip request, without the DNS lookup.
     gossip_timeout: float = 1.0
 
-    #: Time to open a TCP connection, including the TLS handshake.
+    #: Time to open a TCP connection, including the TLS handshake. The DNS lookup before it gets ten seconds, or this
+    #: time if it is longer.
     connect_timeout: float = 3.0
     #: Time for the server to answer IdentifyClient. Servers before 3.9.4 do not know it, and may stay silent.
     identify_timeout: float = 2.0
@@ -264,12 +267,12 @@ class Settings:
 
         Every setting that a URL can have has a variable, and so have TOKEN, HOST, PORT, USERNAME and NODES
         (`h1:2113,h2:2113`). Single variables take precedence over the URL, and `overrides` over both. `environ`
-        replaces the environment of this process. Raises `InvalidArgument` for an unknown variable with this prefix.
+        replaces the environment of this process. Raises `InvalidArgument` for an unknown variable with this prefix. The
+        variables that Kubernetes sets for a Service called `trio-extreme` are ignored.
         """
         variables = os.environ if environ is None else environ
         given = {name[len(_PREFIX) :].lower(): text for name, text in variables.items() if name.startswith(_PREFIX)}
-        for other in _OTHER_VARIABLES:
-            given.pop(other, None)
+        given = {name: text for name, text in given.items() if not _is_other_variable(name, text)}
         url = given.pop("url", "") or "eventstore://"
         found, spelling = _parse(url)
         found |= parse_variables(given, _PREFIX, _VARIABLES)
@@ -348,6 +351,14 @@ _PREFIX = "TRIO_EXTREME_"
 _OTHER_VARIABLES = ("debug", "new_password", "target_password", "users")
 """Variables of the command line that are not settings."""
 
+_SERVICE_VARIABLE = re.compile(r"(\w+_)?(service_host|service_port(_\w+)?|port_\d+_(tcp|udp|sctp)(_\w+)?)")
+"""Kubernetes sets these in every pod, for each Service that is called `trio-extreme` or `trio-extreme-…`."""
+
+
+def _is_other_variable(name: str, text: str) -> bool:
+    is_service_link = name.endswith("port") and text.startswith(("tcp://", "udp://", "sctp://"))
+    return name in _OTHER_VARIABLES or is_service_link or _SERVICE_VARIABLE.fullmatch(name) is not None
+
 
 def _parse(url: str) -> tuple[dict[str, Any], Spelling]:
     utf8_size("url", url)
@@ -366,7 +377,7 @@ def _load_ca_file(found: dict[str, Any]) -> dict[str, Any]:
     if path is None:
         return found
     try:
-        context = ssl.create_default_context(cafile=path)
+        context = load_context(path)
     except (OSError, ValueError) as error:
         msg = f"tls_ca_file: {path!r} must be a file of certificates in PEM format ({error})"
         raise InvalidArgument(msg) from error

@@ -9,15 +9,19 @@ from __future__ import annotations
 import os
 import ssl
 import sys
-from collections.abc import Awaitable, Callable
-from functools import cache
+from collections.abc import Awaitable, Callable, Sequence
+from functools import cache, partial
+from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
 import trio
 
 from trio_extreme.errors import CertificateRefused, ConnectionLost, InvalidArgument
+from trio_extreme.model.certificate_files import ca_file_of, current_context
 from trio_extreme.model.nodes import join_address
 from trio_extreme.model.spelling import Spelling
+from trio_extreme.net.names import AddressInfo, connect_to_any, look_up
+from trio_extreme.net.tls_records import wrap_client
 
 Connect: TypeAlias = Callable[[str, int], Awaitable[trio.abc.Stream]]
 """A function that opens a stream to a host and port."""
@@ -45,13 +49,38 @@ TCP_PORT_HINT = "if this is the server's TCP port (1113 by default), use its HTT
 """For a peer that should speak gRPC, and has failed without showing its protocol."""
 
 
+class SlowLookup(ConnectionLost):
+    """A name was not looked up in time."""
+
+
 async def connect_tcp(host: str, port: int) -> trio.abc.Stream:
     """Open a TCP stream. If the name has several addresses, they are tried as in RFC 8305.
 
     Raises `OSError`, and `InvalidArgument` for a host that is no valid name, such as `a..b`.
     """
+    return await connect_to_any(await _look_up(host, port), join_address(host, port))
+
+
+async def resolve(connect: Connect, host: str, port: int, seconds: float) -> Callable[[], Awaitable[trio.abc.Stream]]:
+    """Look up a host within this time, and return a function that connects to it. The caller limits only that function.
+
+    Raises `SlowLookup`, `ConnectionLost` and `InvalidArgument`. A user's `connect` does its own lookups.
+    """
+    if connect is not connect_tcp:
+        return partial(connect, host, port)  # noqa: ASYNC910 - the caller connects next
     try:
-        return await trio.open_tcp_stream(host, port)
+        with trio.fail_after(seconds):
+            return partial(connect_to_any, await _look_up(host, port), join_address(host, port))
+    except trio.TooSlowError as error:
+        raise SlowLookup(f"the name {host!r} was not looked up within {seconds:g} s: check the DNS servers") from error
+    except OSError as error:
+        msg = f"the name {host!r} cannot be looked up ({error.strerror or error}): check the host"
+        raise ConnectionLost(msg) from error
+
+
+async def _look_up(host: str, port: int) -> Sequence[AddressInfo]:
+    try:
+        return await look_up(host, port)
     except ValueError as error:
         raise InvalidArgument(f"host must be a valid name or address, not {host!r}: {error}") from error
 
@@ -83,16 +112,17 @@ async def start_tls(
     """
     spelling = spelling or Spelling()
     try:
-        context = tls if isinstance(tls, ssl.SSLContext) else default_context()
+        context = current_context(tls) if isinstance(tls, ssl.SSLContext) else default_context()
         # A new connection takes the list that its context has at this moment.
         context.set_alpn_protocols(["h2" if http2 else "http/1.1"])
-        secure = trio.SSLStream(stream, context, server_hostname=name, https_compatible=True)
+        secure = wrap_client(stream, context, name, READ_SIZE)
         await secure.do_handshake()
     except BaseException as error:
         with trio.CancelScope(shield=True):
             await trio.aclose_forcefully(stream)
         if isinstance(error, trio.BrokenResourceError):
-            failure = _handshake_failure(error.__cause__, name, spelling, http2=http2)
+            ca_file = ca_file_of(tls) if isinstance(tls, ssl.SSLContext) else None
+            failure = _handshake_failure(error.__cause__, name, spelling, ca_file, http2=http2)
             raise failure from error  # noqa: ASYNC104 - not a cancellation
         if isinstance(error, ValueError):
             msg = (
@@ -111,7 +141,13 @@ def default_context() -> ssl.SSLContext:
 
 _OUT_OF_DATE = (9, 10)
 _OTHER_NAME = (62, 64)
-"""Error numbers of OpenSSL."""
+_NOT_STRICT = range(78, 95)
+"""Error numbers of OpenSSL. It checks the last group only with `ssl.VERIFY_X509_STRICT`."""
+_STRICT_ADVICE = (
+    "it or its CA lacks an extension or breaks another rule of RFC 5280, which Python checks since 3.13. Issue them "
+    "again: `openssl req -x509` needs `-addext keyUsage=critical,keyCertSign,cRLSign`, and the server's certificate an "
+    "authorityKeyIdentifier. Until then, pass as tls= an ssl.SSLContext whose verify_flags lack ssl.VERIFY_X509_STRICT"
+)
 _TRUSTING = {
     "settings": "tls_ca_file= in a URL, or with tls=ssl.create_default_context(cafile=…)",
     "eventstore": "tls_ca_file= in the URL",
@@ -121,7 +157,7 @@ _TRUSTING = {
 
 
 def _handshake_failure(
-    cause: BaseException | None, name: str, spelling: Spelling, *, http2: bool
+    cause: BaseException | None, name: str, spelling: Spelling, ca_file: Path | None, *, http2: bool
 ) -> CertificateRefused | ConnectionLost:
     if isinstance(cause, ssl.SSLCertVerificationError):
         if cause.verify_code in _OTHER_NAME:
@@ -130,6 +166,10 @@ def _handshake_failure(
                 advice += f", or set {spelling.name('tls_server_name')} to one"
         elif cause.verify_code in _OUT_OF_DATE:
             advice = "the server needs a new one, unless the clock of this machine is wrong"
+        elif cause.verify_code in _NOT_STRICT:
+            advice = _STRICT_ADVICE
+        elif ca_file is not None:
+            advice = f"no trusted authority has signed it; check that {str(ca_file)!r} has the CA of this server"
         else:
             advice = f"no trusted authority has signed it; name the authority's file with {_TRUSTING[spelling.kind]}"
         return CertificateRefused(f"the server's certificate is refused ({cause.verify_message}): {advice}")

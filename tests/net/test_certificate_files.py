@@ -1,0 +1,94 @@
+"""Certificate files that change, and certificates that only Python's strict checks reject."""
+
+import ssl
+from datetime import UTC, datetime, timedelta
+
+import pytest
+import trustme
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from trio_extreme import CertificateRefused, ConnectFailed, Settings, open_connection
+from trio_extreme.embedded import open_node
+
+OLD, NEW = trustme.CA(), trustme.CA()
+
+
+def open_signed_by(authority, *, clients=None):
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("127.0.0.1").configure_cert(context)
+    if clients is not None:
+        clients.configure_trust(context)
+        context.verify_mode = ssl.CERT_REQUIRED
+    return open_node(port=None, version="23.10", tls=context, http_tls=context)
+
+
+async def ping(settings, opening):
+    async with opening as node, open_connection(settings, connect=node.connect) as conn:
+        await conn.ping()
+
+
+@pytest.fixture(params=["esdb://127.0.0.1:2113?tlsCaFile={}", "eventstores://127.0.0.1:1113?tls_ca_file={}"])
+def settings(request, tmp_path, monkeypatch, autojump_clock):
+    monkeypatch.chdir(tmp_path)
+    OLD.cert_pem.write_to_path("ca.pem")
+    return Settings.from_env({"TRIO_EXTREME_URL": request.param.format("ca.pem")}, first_attempts=1)
+
+
+async def test_a_new_connection_trusts_only_the_new_ca(settings, tmp_path, monkeypatch):
+    await ping(settings, open_signed_by(OLD))
+    NEW.cert_pem.write_to_path("ca.pem")
+    monkeypatch.chdir(tmp_path.parent)
+    await ping(settings.replace(page_size=5), open_signed_by(NEW))
+    with pytest.raises(CertificateRefused, match=r"check that .*ca\.pem' has the CA of this server"):
+        await ping(settings, open_signed_by(OLD))
+
+
+async def test_a_file_that_is_half_written_is_logged_once_and_not_used(settings, tmp_path, caplog):
+    (tmp_path / "ca.pem").write_bytes(NEW.cert_pem.bytes()[:100])
+    for _ in range(2):
+        await ping(settings, open_signed_by(OLD))
+    assert caplog.text.count("have changed, but cannot be loaded") == 1
+    NEW.cert_pem.write_to_path("ca.pem")
+    await ping(settings, open_signed_by(NEW))
+
+
+async def test_a_renewed_client_certificate_is_used_with_the_same_options(tmp_path, autojump_clock):
+    def renew(authority):
+        authority.issue_cert("billing").private_key_and_cert_chain_pem.write_to_path(tmp_path / "user.pem")
+
+    renew(OLD)
+    url = f"esdb://127.0.0.1:2113?tlsVerifyCert=false&userCertFile={tmp_path / 'user.pem'}"
+    settings = Settings.from_url(url, first_attempts=1)
+    with pytest.raises(ConnectFailed):
+        await ping(settings, open_signed_by(OLD, clients=NEW))
+    renew(NEW)
+    await ping(settings, open_signed_by(OLD, clients=NEW))
+
+
+def make_plain_ca():
+    """Return a CA without the extension keyUsage, like that of `openssl req -x509`."""
+    key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=plain")
+    now, day = datetime.now(UTC), timedelta(days=1)
+    certificate = (
+        x509.CertificateBuilder(name, name, key.public_key(), 1, now - day, now + day)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+        .sign(key, hashes.SHA256())
+    )
+    pem = serialization.Encoding.PEM
+    secret = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    return trustme.CA.from_pem(certificate.public_bytes(pem), secret)
+
+
+async def test_the_error_for_a_ca_that_python_3_13_rejects_names_the_cause_and_the_remedy(tmp_path, autojump_clock):
+    authority = make_plain_ca()
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    settings = Settings.from_url(f"esdb://127.0.0.1:2113?tlsCaFile={tmp_path / 'ca.pem'}")
+    settings.tls.verify_flags |= ssl.VERIFY_X509_STRICT
+    with pytest.raises(CertificateRefused, match=r"key usage.*-addext keyUsage=.*VERIFY_X509_STRICT") as refused:
+        await ping(settings, open_signed_by(authority))
+    assert "tlsCaFile" not in str(refused.value)
+    settings.tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    await ping(settings, open_signed_by(authority))
