@@ -5,10 +5,12 @@ from __future__ import annotations
 import json
 
 import pytest
+import trio
 
 from tests.conformance.recorded import FOLDER
 from tests.embedded.cluster.clustering import master_of, settle, small_cluster
 from tests.embedded.web.visiting import document, get
+from trio_extreme.embedded import open_cluster
 
 
 def recorded(moment, version="4.1.1"):
@@ -54,3 +56,21 @@ async def test_members_share_positions_and_epoch_but_not_their_ids(autojump_cloc
             for shared in ("epochId", "epochPosition", "writerCheckpoint", "chaserCheckpoint", "lastCommitPosition"):
                 assert len({member[shared] for member in members}) == 1
             assert all(member["externalTcpIp"] == one["serverIp"] for member in members)
+
+
+def states_in(document):
+    return sorted((member["state"], member["isAlive"]) for member in document["members"])
+
+
+@pytest.mark.parametrize("version", ["23.10", "26.1"])
+@pytest.mark.parametrize("role", ["leader", "follower"])
+async def test_gossip_during_a_partition_matches_the_recordings(version, role, autojump_clock):
+    async with open_cluster(port=None, version=version) as cluster:
+        node = cluster.master if role == "leader" else cluster.replicas[0]
+        cluster.isolate(node)
+        await trio.sleep(15)
+        for viewer, view in (node, "itself"), (cluster.master, "by-the-others"):
+            assert states_in(await gossip(viewer)) == states_in(recorded(f"isolated-{role}-{view}", version))
+        await trio.sleep(1800)
+        later = recorded("isolated-follower-for-long" if role == "follower" else "isolated-leader-itself", "26.1")
+        assert states_in(await gossip(node)) == states_in(later)

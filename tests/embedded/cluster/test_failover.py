@@ -146,14 +146,15 @@ async def test_an_isolated_master_acknowledges_nothing(cluster):
     assert await states(old) == ["(Slave)", "(Slave)", "Master"]
     new = await cluster.wait_for_master()
     await settle()
-    # The old master steps down and discards its unreplicated write.
-    assert [await one.receive() for one in (raw, idle)] == [None, None]
+    # The old master steps down and discards its unreplicated write. It keeps its connections until the network heals.
+    assert [await one.receive_for(FAILOVER) for one in (raw, idle)] == [[], []]
     assert await states(old) == ["(Slave)", "(Slave)", "Unknown"]
     assert await states(new) == ["(Master)", "Master", "Slave"]
     assert await count_events(old) == 1
     assert (await write(await connect_with_heartbeats(new))).last_event_number == 1
     cluster.rejoin(old)
     await settle()
+    assert [await one.receive() for one in (raw, idle)] == [None, None]
     assert await states(old) == ["Master", "Slave", "Slave"]
     assert [await count_events(node) for node in cluster.nodes] == [2, 2, 2]
 

@@ -41,6 +41,7 @@ logger = logging.getLogger("trio_extreme.embedded")
 
 FAILOVER_TIME = 1.0
 """Seconds until there is another master, as measured with real clusters on one machine."""
+_DEAD_MEMBERS_KEPT = 30 * 60
 _HIGHEST_PORT = 65_535
 
 
@@ -61,7 +62,7 @@ class Cluster:
         # The nodes that are missing, as the others last saw them.
         self._last_seen: dict[Peer, Member] = {}
         self._quorum = len(peers) // 2 + 1
-        # The running timeouts: of a master that may have to resign, and under None of the next appointment.
+        # The running timeouts: of a node that may have lost its cluster, and under None of the next appointment.
         self._timeouts: dict[Peer | None, Callable[[], None]] = {}
         for peer in peers:
             router = Router(peer, self._scheduler, lambda: self._master)
@@ -162,7 +163,11 @@ class Cluster:
         self._find(node).node.faults.start()
 
     def isolate(self, node: Node) -> None:
-        """Cut a node off from the other nodes. Clients still reach all of them."""
+        """Cut a node off from the other nodes. Clients still reach all of them.
+
+        After `failover_time`, a master calls itself `Unknown`, and a follower `PreReplica`. Both keep their connections
+        and serve reads. After 30 minutes, a follower's gossip lists only itself.
+        """
         peer = self._find(node)
         peer.is_isolated = True
         self._update(peer)
@@ -217,7 +222,7 @@ class Cluster:
         peer.last_members = self._members(peer)
         self._last_seen[peer] = peer.node.member()
         logger.info("cluster: %r is missing", peer)
-        peer.is_present = False
+        peer.is_present, peer.missing_since = False, trio.current_time()
         peer.unnoticed_until = trio.current_time() + self._failover_time / 2
         if peer is self._master:
             self._master = None
@@ -230,7 +235,15 @@ class Cluster:
         self._set_timeout(None, self._appoint, on=self._master is None and is_majority)
         for peer in self._peers:
             is_deserted = peer.leads and not (peer.is_present and is_majority)
-            self._set_timeout(peer, partial(self._resign, peer), on=is_deserted and not peer.node.faults.is_away)
+            is_cut_off = peer.is_isolated and peer.service.role is State.REPLICA
+            is_due = (is_deserted or is_cut_off) and not peer.node.faults.is_away
+            self._set_timeout(peer, partial(self._notice_loss, peer), on=is_due)
+
+    def _notice_loss(self, peer: Peer) -> None:
+        if peer.leads:
+            self._resign(peer)
+        elif peer.follows:
+            peer.service.role = State.PRE_REPLICA
 
     def _set_timeout(self, key: Peer | None, call: Callable[[], None], *, on: bool) -> None:
         """Make a call once this timeout has been `on` for the failover time without a break."""
@@ -361,6 +374,8 @@ class Cluster:
                 peer.node.member() if peer.is_present else self._last_seen[peer]._replace(is_alive=False)
                 for peer in self._peers
             ]
+        if speaker.follows and trio.current_time() >= speaker.missing_since + _DEAD_MEMBERS_KEPT:
+            return [speaker.node.member()]
         return [
             speaker.node.member() if peer is speaker else member._replace(is_alive=False)
             for peer, member in zip(self._peers, speaker.last_members, strict=True)

@@ -36,7 +36,7 @@ class MajorityCommitter(Committer):
     ) -> None:
         super().__init__(copy, run_inline, wait_unpaused, on_commit)
         self._copy = copy
-        self._leads = False
+        self._leads = self._keeps_waiters = False
         self._confirmed = 0
         self._later: deque[tuple[int, Callable[[], None]]] = deque()
 
@@ -66,7 +66,7 @@ class MajorityCommitter(Committer):
         """Wait until a majority has all batches up to this moment, or the node stops being the master."""
         await trio.lowlevel.checkpoint()
         written = self.written
-        while self._leads and self._confirmed < written:
+        while (self._leads or self._keeps_waiters) and self._confirmed < written:
             await self._waiting.park()
 
     def lead(self, confirmed: int) -> None:
@@ -83,9 +83,12 @@ class MajorityCommitter(Committer):
         while self._later and self._later[0][0] <= count:
             self._later.popleft()[1]()
 
-    def resign(self) -> None:
-        """Stop being the master. Replies that wait for a majority are never sent."""
-        self._leads = False
+    def resign(self, *, keeps_connections: bool = False) -> None:
+        """Stop being the master. Replies that wait for a majority are never sent.
+
+        If the node `keeps_connections`, their tasks go on waiting until this is called again, when those are cut.
+        """
+        self._leads, self._keeps_waiters = False, keeps_connections
         self._later.clear()
         self._waiting.unpark_all()
 

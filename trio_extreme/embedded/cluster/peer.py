@@ -28,6 +28,8 @@ class Peer:
         self.master: Peer | None = None
         #: True if the other nodes reach it.
         self.is_present = True
+        #: When it last went missing.
+        self.missing_since = 0.0
         #: After it has gone missing: until when requests for pages are still passed on to it, or by it.
         self.unnoticed_until = 0.0
         #: True if it is cut off from the other nodes. Clients still reach it.
@@ -44,6 +46,8 @@ class Peer:
         self.under_way: list[Request] | None = None
         #: Writes that were under way at its predecessor, and that it has yet to commit.
         self.inherited: Sequence[Request] = ()
+        # True if it has dropped batches while it was cut off, and still has the connections that wait for them.
+        self._is_restart_due = False
 
     def __repr__(self) -> str:
         return f"<Peer {self.node.port}, {self.service.role.name}{'' if self.is_present else ', not present'}>"
@@ -60,6 +64,8 @@ class Peer:
 
     def lead(self, epoch: Epoch, confirmed: int) -> None:
         """Become the master. A majority has the first `confirmed` batches of its log."""
+        if self._is_restart_due:
+            self._truncate(len(self.copy.journal))
         # This comes first, so that no reply depends on a batch that a majority does not have.
         self.committer.lead(confirmed)
         self._show(len(self.copy.journal))
@@ -101,16 +107,28 @@ class Peer:
 
     def resign(self) -> None:
         """Stop being the master. The batches that no majority has are lost, and then servers restart."""
-        self.committer.resign()
+        self._is_restart_due = self.is_isolated and not self.committer.is_durable
+        self.committer.resign(keeps_connections=self._is_restart_due)
         self.inherited = ()
         self.service.role = State.UNKNOWN
         self.service.groups.unload()
-        self._truncate(self.committer.durable)
+        if self._is_restart_due:
+            # A server restarts only when it meets its cluster again, so until then its clients notice nothing.
+            self.copy.cut(self.committer.durable)
+            self.service.restart(crashed=False)
+        else:
+            self._truncate(self.committer.durable)
 
     def _truncate(self, count: int) -> None:
-        if self.copy.cut(count):
+        if self.copy.cut(count) or self._is_restart_due:
             self.service.restart(crashed=False)
             self.node.cut_connections()
+            self._end_lost_replies()
+
+    def _end_lost_replies(self) -> None:
+        if self._is_restart_due:
+            self._is_restart_due = False
+            self.committer.resign()
 
     def die(self) -> None:
         """Handle the end of its process: keep the journal, but forget the master."""
@@ -118,5 +136,6 @@ class Peer:
             self.committer.resign()
             self.copy.hide(self.committer.durable)
         self.master, self.under_way, self.inherited = None, None, ()
+        self._end_lost_replies()
         self.service.role = State.DISCOVERING
         self.service.groups.unload()

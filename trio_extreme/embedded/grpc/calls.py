@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import gzip
 import zlib
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any
 from urllib.parse import quote
 
+import trio
 from h2.errors import ErrorCodes
 
 from trio_extreme.embedded.grpc.errors import access_denied, handler_failed
@@ -40,6 +41,8 @@ class Call:
         self.cut_connection = cut_connection
         #: The limit for one message of the client, in bytes.
         self.max_message = MAX_MESSAGE
+        #: An event for each consumer of the node whose nacks are being delayed.
+        self.delayed_nacks: Collection[trio.Event] = ()
         self._compresses = compresses and "gzip" in self.headers.get("grpc-accept-encoding", "")
         self._request = request
         self._buffer = bytearray()
@@ -72,6 +75,9 @@ class Call:
             raise CallFailed(Status.INTERNAL, "Additional data after the message received.")
         if roles and not may_see(self.identity, frozenset(roles)):
             raise access_denied()
+        # Tests rely on a call seeing the nacks that were sent before it.
+        for over in tuple(self.delayed_nacks):
+            await over.wait()
         return message
 
     async def send(self, **fields: Any) -> None:

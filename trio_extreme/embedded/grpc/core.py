@@ -22,6 +22,9 @@ from trio_extreme.model.values import Credentials
 _HEAD_STARTS = (1, 1, 4, 16)
 """Turns of the scheduler for which a change waits. Seconds would stop a test whose mock clock does not advance."""
 
+_NACK_TURNS, _NACK_SECONDS = 100, 0.005
+"""Nacks wait for this many turns, but not for longer than this."""
+
 
 @dataclass
 class Core:
@@ -41,10 +44,23 @@ class Core:
         self.written = trio.lowlevel.ParkingLot()
         #: When the last replay of each group ends, by the group's key.
         self.replay_ends: dict[str, float] = {}
+        #: An event for each consumer whose nacks are being delayed.
+        self.delayed_nacks: set[trio.Event] = set()
         self.service.hub.on_publish.append(self._wake)
 
     def _wake(self) -> None:
         self.written.unpark_all()
+
+    async def delay_nacks(self) -> None:
+        """Wait as a server does, which can answer a ping before it reads earlier nacks. A call that ends loses them."""
+        self.delayed_nacks.add(over := trio.Event())
+        try:
+            with trio.move_on_after(_NACK_SECONDS):  # noqa: ASYNC912 - there are turns
+                for _ in range(_NACK_TURNS):
+                    await trio.lowlevel.checkpoint()
+        finally:
+            self.delayed_nacks.remove(over)
+            over.set()
 
     async def identify(self, headers: Mapping[str, str]) -> Identity | None:
         """Return the user, or None for an anonymous call. Raises `CallFailed` for a wrong name or password."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from math import inf
 from typing import Any
 
 import trio
@@ -30,6 +31,8 @@ _REASONS = {
     "(Parameter 'ReadBatchSize may not be greater than or equal to BufferSize')"
 }
 """The error texts that differ between TCP and gRPC."""
+_BURST = 0.01
+"""Seconds within which a nack shares the delay of the one before it."""
 _TICKS_PER_MS = 10_000
 _MAX_INT32 = 2**31 - 1
 _ERRORS = {
@@ -119,7 +122,7 @@ async def consume(core: Core, call: Call) -> None:
                         bodies = []
                 elif isinstance(message, schema.PersistentSubscriptionConfirmation):
                     is_confirmed = True
-                    nursery.start_soon(_receive_acks, call, caller, message.subscription_id)
+                    nursery.start_soon(_receive_acks, core, call, caller, message.subscription_id)
                     await call.send(subscription_confirmation={"subscription_id": message.subscription_id})
                 else:
                     raise _error(_DROPS.get(message.reason, "Dropped"), stream, name)
@@ -132,8 +135,9 @@ async def consume(core: Core, call: Call) -> None:
             caller.discard_answers()
 
 
-async def _receive_acks(call: Call, caller: Caller, subscription: str) -> None:
+async def _receive_acks(core: Core, call: Call, caller: Caller, subscription: str) -> None:
     """Pass acks and nacks to the group. After an invalid one, ignore the rest, as servers do."""
+    ready_until = -inf
     while (request := await call.receive()) is not None and (kind := request.WhichOneof("content")) in ("ack", "nack"):
         try:
             ids = [decode_uuid(one) for one in getattr(request, kind).ids]
@@ -143,9 +147,12 @@ async def _receive_acks(call: Call, caller: Caller, subscription: str) -> None:
             ack = schema.PersistentSubscriptionAckEvents(subscription_id=subscription, processed_event_ids=ids)
             caller.ask(Command.PERSISTENT_SUBSCRIPTION_ACK_EVENTS, ack)
         else:
+            if trio.current_time() > ready_until:
+                await core.delay_nacks()
             nak = schema.PersistentSubscriptionNakEvents(subscription_id=subscription, processed_event_ids=ids)
             nak.action, nak.message = request.nack.action, request.nack.reason
             caller.ask(Command.PERSISTENT_SUBSCRIPTION_NAK_EVENTS, nak)
+            ready_until = trio.current_time() + _BURST
 
 
 async def get_info(core: Core, call: Call) -> None:

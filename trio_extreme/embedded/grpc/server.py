@@ -109,6 +109,7 @@ class GrpcServer:
         with trio.move_on_after(_parse_timeout(call.headers.get("grpc-timeout", ""))):  # noqa: ASYNC912 - handlers wait
             try:
                 call.identity = await self._core.identify(call.headers)
+                call.delayed_nacks = self._core.delayed_nacks
                 with until_signal(self._core, name) if call.method.is_streaming else nullcontext(), _only_first_error():
                     await self._handlers[name](call)
             except CallFailed as failure:
