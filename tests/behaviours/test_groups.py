@@ -307,6 +307,8 @@ async def test_a_poison_event_is_retried_parked_and_replayed(node, conn):
     assert retries[1:] == ([None] * 3 if node.version == "3.9.4" else [1, 2, 3])
     assert not retries[0]
     assert await read_numbers(conn, PARKED) == [0]
+    # Over gRPC, the first consumer stays for a moment after its last ack, and would get the replayed event.
+    await trio.sleep(0.1)
     async with open_admin(node.settings, connect=node.connect) as admin:
         await admin.replay_parked("people", "group")
     async with consume(conn) as events:

@@ -176,7 +176,10 @@ async def test_every_address_of_a_name_is_a_seed(nursery):
 
 @pytest.mark.parametrize(
     ("outcome", "words"),
-    [(NO_NAME, "cannot be looked up (Name or service not known): check cluster_dns"), (None, "within 3 s")],
+    [
+        (NO_NAME, "cannot be looked up (Name or service not known): check cluster_dns"),
+        (None, "not looked up within 10 s"),
+    ],
     ids=["unknown", "hangs"],
 )
 async def test_failed_dns_lookup_says_why(nursery, outcome, words):

@@ -98,3 +98,11 @@ async def test_discovery_and_admin_need_only_the_grpc_port(node, proxy):
     async with te.open_connection(settings) as conn, te.open_admin(settings) as admin:
         await conn.create_persistent("work", "workers")
         assert (await admin.group("work", "workers")).parked == 0
+
+
+async def test_discovery_passes_an_ingress_that_routes_by_name(node, tmp_path):
+    async with run_nginx(tmp_path, node.http_port, extra="if ($host != localhost) { return 404; }") as proxy:
+        url = f"kurrentdb+discover://admin:changeit@localhost:{proxy.port}?tls=false"
+        settings = te.Settings.from_url(url, first_attempts=1, endpoint_map=lambda *_: ("localhost", proxy.port))
+        async with te.open_connection(settings) as conn:
+            assert (await conn.append("orders", te.NewEvent("Placed"))).last == 0

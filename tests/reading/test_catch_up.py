@@ -21,10 +21,12 @@ from tests.support.following import (
     opened,
     take,
 )
+from tests.support.helpers import new_events
 from tests.support.leaks import tasks_below
 from tests.support.peer import ANONYMOUS
-from trio_extreme import END, START, CaughtUp, Credentials, FellBehind, StreamDeleted, StreamMissing
+from trio_extreme import END, START, CaughtUp, Credentials, FellBehind, StreamDeleted, StreamMissing, StreamNotFound
 from trio_extreme.reading.catch_up import END_TIMEOUT, GAP_TIMEOUT
+from trio_extreme.reading.paging import Pager
 from trio_extreme.wire import schema
 
 FEW = ANONYMOUS.replace(buffer_events=3)
@@ -327,3 +329,21 @@ async def test_a_gap_in_a_deleted_stream_is_skipped():
             assert await subscription.items(3) == [StreamMissing("s"), 8, 9]
         await subscription.push(10)
         assert await subscription.items(1) == [10]
+
+
+@pytest.mark.parametrize("version", ["4.1.1", "23.10"])
+async def test_a_recreated_stream_that_still_reads_as_missing_is_delivered(conn, monkeypatch):
+    async def fetch(pager, *args, fetch=Pager.fetch):
+        page = await fetch(pager, *args)
+        if trio.current_time() < visible_at:
+            raise StreamNotFound("cart")
+        return page
+
+    await conn.append("cart", new_events(1))
+    await conn.delete_stream("cart", expected=0)
+    await conn.append("cart", new_events(3))
+    visible_at = trio.current_time() + 0.02
+    monkeypatch.setattr(Pager, "fetch", fetch)
+    with trio.fail_after(1):
+        async with conn.subscribe("cart") as events:
+            assert [(await anext(events)).number for _ in range(3)] == [1, 2, 3]

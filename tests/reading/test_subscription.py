@@ -82,6 +82,11 @@ async def test_statistics_count_buffered_events(kind):
         assert repr(subscription.events).endswith("to stream 's': 2 events buffered>")
         await subscription.numbers(1)
         (box,) = subscription.conn.statistics().subscriptions
+        assert (box.buffered_events, box.buffered_bytes > 0) == (0, True)
+        await subscription.numbers(1)
+        with trio.move_on_after(0.1):
+            await anext(subscription.events)
+        (box,) = subscription.conn.statistics().subscriptions
         assert (box.buffered_events, box.buffered_bytes) == (0, 0)
 
 

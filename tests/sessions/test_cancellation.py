@@ -95,6 +95,8 @@ async def test_a_cancelled_call_leaves_nothing(conn, action):
     await fill(conn)
     tasks = client_tasks()
     assert await cancel_at_each_step(conn, action, check_all_quiet) > 3
+    # Over gRPC, a consumer's call stays for a moment after its last ack.
+    await trio.sleep(0.06)
     assert client_tasks() == tasks
 
 

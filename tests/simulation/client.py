@@ -34,6 +34,7 @@ from trio_extreme import (
 from trio_extreme.client.connection import open_engine
 from trio_extreme.client.transports import transport_for
 from trio_extreme.engine.engine import Engine
+from trio_extreme.engine.page_sizes import PAGE_BYTES
 
 TRANSIENT_ERRORS = (ConnectionLost, OperationTimedOut, OutcomeUnknown, NotReady)
 """Errors that faults may cause. None may be raised after the faults have ended."""
@@ -152,8 +153,14 @@ class Client:
             self.trace.problem(f"{self.name}: {now.in_flight} requests in flight")
         for held in now.subscriptions:
             events, size = self.bounds[f"{held.stream}::{held.group}" if held.group else held.stream]
+            # Besides its buffer, it has the list that is being handed out, and pages.
+            size += 0 if held.group else size + 2 * PAGE_BYTES
             if held.buffered_events > events or held.buffered_bytes > size:
                 self.trace.problem(f"{self.name}: the memory is not bounded: {held}")
+        for subscription in self.conn._engine.observed:
+            mailbox = getattr(subscription, "_mailbox", None)
+            if mailbox is not None and mailbox.bytes > self.bounds[subscription.stream][1]:
+                self.trace.problem(f"{self.name}: the memory is not bounded: {mailbox.bytes} bytes in a buffer")
 
     def check_idle(self) -> None:
         """Check that nothing is in use after all workloads have ended."""

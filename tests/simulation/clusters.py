@@ -3,14 +3,17 @@
 On most days one node dies for good, and the other two continue. One connection wants the master and another one a
 replica. Writers of the soak append through the first, and consumers follow through both. At the end their records are
 compared with the cluster's events. On half of the days, streams are hard-deleted and the nodes scavenge.
+
+At the end of each day, the node of one connection is cut off from the others for good, and that connection must go on.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from random import Random
+from typing import Any
 
 import trio
 
@@ -28,6 +31,9 @@ from trio_extreme.engine.engine import Engine
 
 STORM, PATIENCE = 15.0, 60.0
 """Seconds of faults, and then the most seconds until everything has recovered."""
+MOVE_TIME = 25.0
+"""Seconds within which a connection leaves a node that has lost its cluster."""
+
 FAULTS = ("kill", "pause", "isolate", "cut off", "lag", "destroy")
 
 
@@ -103,14 +109,41 @@ class _ClusterDay(Day):
                     await self._storm()
                     erasing.cancel_scope.cancel()
                 enough.set()
-            with trio.move_on_after(PATIENCE) as scope:
-                await writers[2].write()
-                await reading.ping()
-                await until(lambda: not self.ledger.behind())
-            if scope.cancelled_caught:
-                self.trace.problem(f"not everything recovered: {self.ledger.behind()}")
+            await self._check_progress(writers[2], reading, "the storm")
+            await self._partition(writers, writing, reading)
             consuming.cancel_scope.cancel()
         self.counts["acknowledged"] = self.ledger.acknowledged_events
+
+    async def _check_progress(self, writer: Any, reading: Connection, after: str) -> None:
+        with trio.move_on_after(PATIENCE) as scope:
+            await writer.write()
+            await reading.ping()
+            await until(lambda: not self.ledger.behind())
+        if scope.cancelled_caught:
+            self.trace.problem(f"not everything recovered after {after}: {self.ledger.behind()}")
+
+    async def _partition(self, writers: Sequence[Any], writing: Connection, reading: Connection) -> None:
+        """Isolate the node of a connection for good, while appends are under way."""
+        random, enough = self.random_source("partition"), trio.Event()
+        if self._dead is not None:
+            # The other side needs a majority.
+            self._cluster.start(self._dead)
+        await trio.sleep(random.uniform(2, 12))
+        conn = random.choice((writing, reading))
+        node = next(node for node in self._cluster.nodes if node.port == conn._engine._nodes.address.port)
+        async with trio.open_nursery() as nursery:
+            for writer in writers:
+                nursery.start_soon(writer.run, enough)
+            await trio.sleep(random.uniform(0, 0.5))
+            self.trace.note("weather", f"partition {node.port}")
+            self._cluster.isolate(node)
+            await trio.sleep(0.5)
+            enough.set()
+            await trio.sleep(MOVE_TIME - 0.5)
+            if any(each._engine._nodes.address.port == node.port for each in (writing, reading)):
+                self.trace.problem(f"a connection has stayed on {node.port}, which has lost its cluster")
+        self.counts["partitions"] += 1
+        await self._check_progress(writers[2], reading, "the partition")
 
     async def _count_redirects(self, conn: Connection) -> None:
         async for change in conn.changes():

@@ -52,3 +52,8 @@ def test_a_planted_bug_is_found(plant, seed):
 def test_an_append_that_breaks_scavenges_is_found_within_twenty_seeds():
     with planted("empty_append_sent_as_it_is"):
         assert any("would break" in problem for seed in range(20) for problem in simulate_cluster(seed).problems)
+
+
+def test_a_connection_that_stays_on_an_isolated_node_is_found(monkeypatch):
+    monkeypatch.setattr("trio_extreme.engine.isolation.LEADERLESS", ())
+    assert any("has lost its cluster" in problem for problem in simulate_cluster(FEW[0]).problems)

@@ -16,13 +16,13 @@ from urllib.parse import quote
 
 import trio
 
+from trio_extreme.engine.connecting import lookup_timeout
 from trio_extreme.engine.engine import Engine
-from trio_extreme.engine.nodes import Discovery, SeedAddress
+from trio_extreme.engine.nodes import Discovery, SeedAddress, authority_of
 from trio_extreme.errors import GroupNotFound, TrioExtremeError
-from trio_extreme.model.nodes import join_address
 from trio_extreme.model.values import Credentials
 from trio_extreme.net.http import Request, Response, authorization, exchange
-from trio_extreme.net.transport import Connect, start_tls
+from trio_extreme.net.transport import resolve, start_tls
 from trio_extreme.operations.group_settings import CompareInfo, CompareStored, compare_page
 from trio_extreme.operations.persistent import CreateGroup, UpdateGroup
 
@@ -90,19 +90,21 @@ async def _ask_web_interface(engine: Engine, update: UpdateGroup, credentials: C
         # A password that is meant for TLS does not go to a port without it.
         if user is not None and (address.tls or not settings.tls):
             headers["authorization"] = authorization(user)
-        with trio.move_on_after(settings.gossip_timeout), suppress(TrioExtremeError, OSError):
-            response = await _send(connect, address, Request("GET", target, tuple(headers.items())))
-            if response.status == HTTPStatus.OK:
-                return compare_page(update, response.body)
+        with suppress(TrioExtremeError, OSError):
+            connect_there = await resolve(connect, *address.seed[:2], lookup_timeout(settings))
+            with trio.move_on_after(settings.gossip_timeout):
+                request = Request("GET", target, tuple(headers.items()))
+                response = await _send(await connect_there(), address, authority_of(settings, address), request)
+                if response.status == HTTPStatus.OK:
+                    return compare_page(update, response.body)
     return None
 
 
-async def _send(connect: Connect, address: SeedAddress, request: Request) -> Response:
-    seed, name, tls = address
-    stream = await connect(seed.host, seed.port)
+async def _send(stream: trio.abc.Stream, address: SeedAddress, authority: str, request: Request) -> Response:
+    _, name, tls = address
     if tls:
         stream = await start_tls(stream, tls, name)
     try:
-        return await exchange(stream, join_address(seed.host, seed.port), request)
+        return await exchange(stream, authority, request)
     finally:
         await trio.aclose_forcefully(stream)

@@ -63,6 +63,10 @@ class Codec(ABC):
         Raises a `ServerError` for a refusal, `RetryLater`, or `ProtocolError` for garbage.
         """
 
+    def measure_page(self, answer: Answer) -> int:
+        """Return the bytes of an answer to a read."""
+        return len(answer[1])
+
     @abstractmethod
     def decode_events(self, bodies: Sequence[bytes]) -> tuple[Sequence[Positioned], ProtocolError | None]:
         """Return pushed events up to the first that cannot be decoded, and the error if there is one."""

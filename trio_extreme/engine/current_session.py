@@ -126,6 +126,12 @@ class CurrentSession:
         if session is not None and number in (None, session.number):
             session.end(error)
 
+    def leave(self) -> None:
+        """Send nothing more in the present session, and end it after its last answers. There must be one."""
+        assert self.session is not None
+        self.begin(self.session.leave)
+        self.is_left = True
+
     def follow_master(self, refusal: NotMaster, operation: Operation[Any], number: int | None = None) -> bool:
         """Find a way to the master after this refusal of a request; return whether to send the request again.
 
@@ -141,8 +147,7 @@ class CurrentSession:
         if not operation.can_be_forwarded:
             nodes.forget_old_failures()
         if nodes.leave_for_master(refusal):
-            self.begin(session.leave)
-            self.is_left = True
+            self.leave()
             return True
         self.forwards = True
         return operation.can_be_forwarded

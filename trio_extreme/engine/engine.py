@@ -19,6 +19,7 @@ from trio_extreme.engine.changes import Changes
 from trio_extreme.engine.connecting import Backoff, ConnectAttempts, open_stream
 from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.engine.filter_support import FilterSupport
+from trio_extreme.engine.isolation import IsolationWatch
 from trio_extreme.engine.nodes import NodeSelector
 from trio_extreme.engine.pending import RETRY_DELAY
 from trio_extreme.engine.renewal import Renewal
@@ -63,6 +64,8 @@ PING_INTERVAL = 0.5
 REFUSAL_GRACE = 1.25
 """Seconds for which refused credentials are retried."""
 
+MAX_CATCH_UP_STEPS = 256
+
 _TEMPORARY = (ConnectionLost, ProtocolError, OperationTimedOut, BadRequest, FrameTooLarge, NotReady)
 """The errors that are retried while the first session is opened. For later sessions, all are."""
 
@@ -92,6 +95,9 @@ class Engine:
         self.subscriptions = SubscriptionManager(self.requests, self.current)
         self.filter_support = FilterSupport(self.requests, self.current)
         self.changes = Changes()
+        #: Limits the subscriptions that read a page or subscribe at a time. The others wait at no cost, and leave room
+        #: for the program's calls.
+        self.catch_up_steps = trio.Semaphore(min(MAX_CATCH_UP_STEPS, max(1, settings.max_in_flight // 2)))
         self._counters = Counters()
         # When a server refused the credentials for the first time since one accepted them.
         self._refused_at = inf
@@ -165,6 +171,8 @@ class Engine:
                 self.subscriptions.connected()
                 self.requests.connected()
                 self._nodes.connected()
+                if self._nodes.knows_cluster or session.has_gossip:
+                    nursery.start_soon(IsolationWatch(session, self._nodes, self.current, self._connect).run)
                 self.changes.note(Connected(address.host, address.port))
                 if self.current.sessions == 1:
                     task_status.started()

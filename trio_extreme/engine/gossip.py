@@ -42,6 +42,9 @@ NEVER = {
 }
 """States of nodes that accept no requests, or do not know the master."""
 
+LEADERLESS = {"Unknown", "PreReplica", "DiscoverLeader", "ReadOnlyLeaderless", "PreReadOnlyReplica"}
+"""States in which a node gets no new events. It stays in one of them while it is cut off from its cluster."""
+
 
 class Member(NamedTuple):
     """A node of the cluster. An endpoint is None if the node has no such port."""

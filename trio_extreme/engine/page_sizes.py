@@ -22,18 +22,18 @@ class PageSizer:
         self._limit = limit
         self._page_bytes = page_bytes
         # Bytes per examined event, and per event that was sent. They differ only if the server filters.
-        self._mean = self._mean_sent = 0.0
+        self._mean = self.mean_sent = 0.0
         self.count = min(limit, FIRST_PAGE)
 
     def learn(self, events: int, size: int, unsent: int = 0) -> None:
         """Take a page into account. `unsent` counts the events that the server's filter left out."""
         if events:
-            self._mean_sent = _fade(self._mean_sent, size / events)
+            self.mean_sent = _fade(self.mean_sent, size / events)
         if events or unsent:
             self._mean = _fade(self._mean, size / (events + unsent))
         fitting = int(self._page_bytes / self._mean) if self._mean else FIRST_PAGE
-        if self._mean_sent:
-            fitting = min(fitting, int(MAX_FILTERED * self._page_bytes / self._mean_sent))
+        if self.mean_sent:
+            fitting = min(fitting, int(MAX_FILTERED * self._page_bytes / self.mean_sent))
         if events or unsent:
             self.count = max(1, min(self._limit, fitting, self.count * GROWTH))
         else:

@@ -22,6 +22,7 @@ import trio
 from trio_extreme.engine.batch import Arguments, Batch, RequestBatch
 from trio_extreme.engine.codec import Codec, EncodedCredentials
 from trio_extreme.engine.failures import Moved, copy_error
+from trio_extreme.engine.gossip import Member
 from trio_extreme.engine.pending import PendingRequest, SessionRequest, State
 from trio_extreme.errors import ConnectionLost, TrioExtremeError
 from trio_extreme.model.notices import Counters
@@ -59,6 +60,9 @@ class SessionContext(NamedTuple):
 
 class Session(ABC):
     """The tasks of one connection, and the requests that wait on it. `run` returns when the connection has ended."""
+
+    #: True if the node's gossip can be read within the session, with `next_gossip`.
+    has_gossip = False
 
     def __init__(self, context: SessionContext) -> None:
         self.settings = context.settings
@@ -106,8 +110,15 @@ class Session(ABC):
         """Send acks and naks of the consumer with this id before all requests. The writer calls `take` for them."""
 
     @abstractmethod
-    async def flushed(self) -> None:
-        """Wait until all that is queued at this moment is safe from the end of the session."""
+    async def flushed(self, group: tuple[str, str] | None = None) -> None:
+        """Wait until all that is queued at this moment is safe from the end of the session.
+
+        With the stream and the name of a `group`, it need not wait for the consumers of other groups.
+        """
+
+    async def next_gossip(self, seconds: float) -> Sequence[Member]:
+        """Return the next gossip that the session reads anyway, or read it after this time. Empty if that fails."""
+        raise NotImplementedError
 
     def update_counters(self) -> None:  # noqa: B027 - a session may keep them current by itself
         """Add what has not been counted yet."""
@@ -168,13 +179,13 @@ class Session(ABC):
                 request.lose(cause)
 
     async def leave(self) -> None:
-        """End the session for a move to the master, once every request has its answer or `LAST_ANSWERS` is over."""
+        """End the session for a move to another node, once every request has its answer or `LAST_ANSWERS` is over."""
         with trio.move_on_after(LAST_ANSWERS):  # noqa: ASYNC912 - there may be nothing to wait for
             # Not an event, because the reader would have to check for each answer whether it is the last.
             while any(each.state in (State.QUEUED, State.SENT) for each in self.requests.values()):  # noqa: ASYNC110
                 await trio.sleep(_POLL)
         await trio.lowlevel.checkpoint()
-        self.end(Moved("the connection was moved to the master before there was an answer"))
+        self.end(Moved("the connection was moved to another node before there was an answer"))
 
     async def run(self) -> None:
         """Serve until the connection ends or this is cancelled. Closes the network and leaves no task."""

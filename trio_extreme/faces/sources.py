@@ -194,7 +194,7 @@ class GroupSource(PersistentSubscription):
         if (session := self._engine.current.alive) is not None:
             seconds = self._engine.settings.close_timeout
             with trio.move_on_after(seconds, shield=True) as waiting:
-                await session.flushed()
+                await session.flushed((self._stream, self._group))
             if waiting.cancelled_caught:
                 logger.warning(
                     "%s: the last acks may not have been sent within %g s (close_timeout); if the program ends "

@@ -204,7 +204,7 @@ class AppendCalls:
             # An append that was sent is still carried out, which a reset might prevent.
             call.on_receive = None
             call.end()
-            self._session.wind_up(partial(_wait_for_answers, call, len(self._abandoned)), is_awaited=False)
+            self._session.wind_up(partial(_wait_for_answers, call, len(self._abandoned)))
         elif call is not None:
             # Servers leave a call open that is ended after their last answer.
             call.cancel()

@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError
 from trio_extreme.errors import TrioExtremeError
 from trio_extreme.grpc.calls import AnswerUnreadable, CallNotProcessed, ChannelLost
 from trio_extreme.grpc.client_call import ClientCall
-from trio_extreme.grpc.client_connection import ClientConnection, PingPolicy
+from trio_extreme.grpc.client_connection import LONG_QUEUE, ClientConnection, PingPolicy
 from trio_extreme.grpc.frames import encode_headers
 from trio_extreme.grpc.messages import METHODS
 from trio_extreme.net.http import ascii_authority
@@ -32,6 +32,7 @@ GRACE = 1.0
 _MAX_REFUSALS = 3
 """New connections in a row that may end without an answer. A proxy that reloads can refuse one."""
 _MAX_HEADER_BLOCKS = 256
+_READ = METHODS["Streams/Read"]
 _ANSWER_OVERHEAD = 100
 """Bytes that count for each answer, so that an endless series of empty ones ends too."""
 
@@ -58,6 +59,8 @@ class Channel:
         self.bytes_sent = self.bytes_received = 0
         #: The calls that have something to send and no stream yet, in order.
         self.waiting: dict[ClientCall, None] = {}
+        #: Those of them that are no reads. They go first if the queue is long, which only reads make it.
+        self.preferred: dict[ClientCall, None] = {}
         self.ping_policy = ping_policy or PingPolicy()
         self._open_stream = open_stream
         scheme = "https" if secure else "http"
@@ -141,6 +144,11 @@ class Channel:
         """When bytes last came on the connection that has been silent longest."""
         return min((each.heard_at for each in self._connections), default=self._heard_at)
 
+    @property
+    def is_congested(self) -> bool:
+        """True if a waiting call has to wait for other calls to end, or for another connection."""
+        return len(self.waiting) > LONG_QUEUE or self.find_room() is None
+
     def send_ping(self) -> None:
         """Ask for a sign of life on each connection. If there is none, open one."""
         for connection in self._connections:
@@ -168,6 +176,8 @@ class Channel:
     def schedule(self, call: ClientCall) -> None:
         if self.error is None:
             self.waiting[call] = None
+            if call.method is not _READ:
+                self.preferred[call] = None
             self.review()
         else:
             # An owner that tries again from its callback would never return.
@@ -176,6 +186,7 @@ class Channel:
 
     def release(self, call: ClientCall) -> None:
         self.waiting.pop(call, None)
+        self.preferred.pop(call, None)
         self.review()
 
     def grant(self, call: ClientCall, size: int) -> None:

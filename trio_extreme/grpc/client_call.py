@@ -65,7 +65,7 @@ _HELD = _NoCarrier()
 
 
 class ClientCall:
-    """One call. Only `receive` waits."""
+    """One call. Only `receive` and `begun` wait."""
 
     def __init__(self, carrier: Carrier, method: Method, header_block: bytes, window: int, max_message: int) -> None:
         self.method = method
@@ -94,6 +94,8 @@ class ClientCall:
         #: Made, but not yet written.
         self.unsent = memoryview(b"")
         self.sent_end = self.received_end = False
+        #: True if `notify` has to be called when it gets a stream.
+        self.awaits_stream = False
 
         self._makers: deque[Callable[[], bytes]] = deque()
         self._is_ending = False
@@ -155,6 +157,18 @@ class ClientCall:
         if self.error is not None and not self._messages:
             raise self.error
         return self.take_nowait()
+
+    @property
+    def held_bytes(self) -> int:
+        """The bytes of the messages that wait to be taken."""
+        return sum(map(len, self._messages))
+
+    async def begun(self) -> None:
+        """Wait until the call has a stream, or has ended."""
+        await trio.lowlevel.checkpoint_if_cancelled()
+        while not (self.stream_id or self.is_done):
+            self.awaits_stream, self._arrival = True, trio.Event()
+            await self._arrival.wait()
 
     # --- for the writer
 

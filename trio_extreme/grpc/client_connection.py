@@ -34,6 +34,8 @@ except ImportError as error:
 
 BATCH_SIZE = 65_536
 """Bytes that are joined into one send. As many are followed by a ping, whose answer shows that an upload arrives."""
+LONG_QUEUE = 100
+"""More waiting calls than this are more than a server takes on one connection."""
 LAST_STREAM_ID = MAX_31_BITS
 _MAX_HEADER_BLOCK = 65_536
 _MAX_OUTPUT = 1 << 20
@@ -62,6 +64,8 @@ class Pool(Protocol):
 
     #: The calls that have something to send and no stream yet, in order.
     waiting: dict[ClientCall, None]
+    #: Those of them that go first if the queue is long.
+    preferred: dict[ClientCall, None]
     bytes_sent: int
     bytes_received: int
     ping_policy: PingPolicy
@@ -253,13 +257,14 @@ class ClientConnection:
 
     def _fill_output(self) -> None:
         """Add frames of calls until there is a batch. New and open calls alternate, so that neither kind starves."""
-        waiting, turns = self._pool.waiting, self._turns
+        waiting, preferred, turns = self._pool.waiting, self._pool.preferred, self._turns
         while len(self._output) < BATCH_SIZE:
             can_begin = waiting and self._pool.find_room() is self and self._send_window > 0
             if not (can_begin or turns):
                 break
             if can_begin:
-                self.calls_begun += self._begin(_pop_first(waiting))
+                queue = preferred if preferred and len(waiting) > LONG_QUEUE else waiting
+                self.calls_begun += self._begin(_pop_first(queue))
             if turns:
                 self._write_turn(_pop_first(turns))
         if self._sent_since_ping >= BATCH_SIZE and not self._pool.ping_policy.is_strict:
@@ -272,6 +277,8 @@ class ClientConnection:
         call.make_data()
         # Making its data may have scheduled it again.
         self._pool.waiting.pop(call, None)
+        if call in self._pool.preferred:
+            del self._pool.preferred[call]
         if not call.unsent:
             if call.is_at_end:
                 call.finish(CallNotProcessed("the call had nothing to send"))
@@ -284,6 +291,8 @@ class ClientConnection:
         block = frames.NO_HEADER_TABLE + call.header_block if call.stream_id == 1 else call.header_block
         self._output += frames.header_frames(call.stream_id, block)
         call.open_window()
+        if call.awaits_stream:
+            call.notify()
         self._write_turn(call)
         return True
 

@@ -39,7 +39,7 @@ DRAIN_TIME = 10.0
 """Seconds to wait for the last acks of a full call. After that, the group delivers their events again."""
 
 PROXY_LAG = 0.05
-"""Seconds for a proxy to pass on the last acks. It answers pings itself."""
+"""Seconds for the last acks to reach their group. Proxies and servers answer a ping before they pass acks on."""
 
 _ACK_SIZE = 64
 """Bytes of an ack that is sent alone, with room to spare."""
@@ -87,6 +87,7 @@ class Consumer:
         self._exchange = exchange
         self._request = exchange.request
         self._operation = operation
+        self._group = operation.stream, operation.group
         # The acks of all events in flight must still fit, and a nak with a long reason.
         self._full_at = max(MAX_BODY // 8, MAX_BODY * 7 // 8 - operation.in_flight * _ACK_SIZE)
         self._call: ClientCall
@@ -104,7 +105,7 @@ class Consumer:
         await exchange.session.watch.confirm()
         joining = _join_request(await name_group(exchange, stream, self._operation.group), self._operation.in_flight)
         # A consumer of this connection that is still leaving would get the next events.
-        await exchange.session.wound_up()
+        await exchange.session.wound_up(self._group)
         with Joins(exchange, self._operation, joining) as joins:
             last_number = None if stream == ALL else await find_last_number(exchange, stream)
             exchange.lift_attempt_timeout()
@@ -112,7 +113,7 @@ class Consumer:
         exchange.acknowledge = self._acknowledge
         self._request.confirm((Confirmation(-1, last_number), None))
         while await self._serve(first):
-            await exchange.session.wound_up()
+            await exchange.session.wound_up(self._group)
             try:
                 with Joins(exchange, self._operation, joining) as joins:
                     first = await self._join(joins)
@@ -205,17 +206,16 @@ class Consumer:
             call.cancel()
         else:
             self._exchange.session.wind_up(
-                partial(_leave_after_acks, self._exchange.session.channel, call), is_awaited=True
+                partial(_leave_after_acks, self._exchange.session.channel, call), group=self._group
             )
 
 
 async def _leave_after_acks(channel: Channel, call: ClientCall) -> None:
-    """Cancel a call once the server has its acks. The end of a call discards those that have not arrived."""
+    """Cancel a call once the server should have read its acks. The protocol cannot confirm that."""
     try:
         with suppress(ChannelLost):
             await channel.flushed()
             await channel.ping()
-        if call.headers.get("server", "Kestrel") != "Kestrel":
-            await trio.sleep(PROXY_LAG)
+        await trio.sleep(PROXY_LAG)
     finally:
         call.cancel()

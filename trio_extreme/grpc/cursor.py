@@ -88,6 +88,11 @@ class OpenRead(ABC):
         return 0 if self._call is None else self._call.bytes_received
 
     @property
+    def held_bytes(self) -> int:
+        call = self._call
+        return self._size + (0 if call is None else call.held_bytes)
+
+    @property
     def is_stalled(self) -> bool:
         """True if the last page was given up without a single byte."""
         return self._call is not None and self._call.bytes_received == self._waits_since

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from typing import Any, NamedTuple, Protocol, TypeVar
+from math import inf
+from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
 import trio
 from google.protobuf.message import Message
@@ -20,6 +21,9 @@ from trio_extreme.operations.base import Feature, Operation
 from trio_extreme.operations.persistent import Settlement
 
 T = TypeVar("T")
+
+GroupKey: TypeAlias = tuple[str, str]
+"""The stream and the name of a group."""
 
 MAX_BODY = 1000 * 1024
 """Bytes that are sent in one call, unless a single message has more. By default nginx cuts a call after 1 MiB."""
@@ -61,15 +65,19 @@ class Carrier(Protocol):
         """Give the request with this id its outcome."""
 
     def wind_up(
-        self, work: Callable[[], Coroutine[Any, Any, None]], *, is_awaited: bool, seconds: float | None = None
+        self,
+        work: Callable[[], Coroutine[Any, Any, None]],
+        *,
+        group: GroupKey | None = None,
+        seconds: float | None = None,
     ) -> None:
         """Do the last work on a call in a task of the session, within `seconds` or else `attempt_timeout`.
 
-        `wound_up` waits for it if it `is_awaited`.
+        `wound_up` waits for it if it is for a consumer of a `group`.
         """
 
-    async def wound_up(self) -> None:
-        """Wait for that work."""
+    async def wound_up(self, group: GroupKey | None) -> None:
+        """Wait for that work of one group, or of all."""
 
     def count(self, *, sent: int = 0, received: int = 0) -> None:
         """Add messages to the statistics."""
@@ -112,6 +120,13 @@ class Exchange:
         """Give the attempt its whole time again, because its answer is arriving. The deadline of the call stays."""
         request, expires = self.request, trio.current_time() + self.session.settings.attempt_timeout
         request.expires = min(max(request.expires, expires), request.deadline)
+
+    async def wait_for_stream(self, call: ClientCall) -> None:
+        """Wait until a queued call has begun. That time does not count for the attempt: another would queue again."""
+        self.lift_attempt_timeout()
+        await call.begun()
+        self.request.expires = -inf
+        self.extend_attempt()
 
     def lift_attempt_timeout(self) -> None:
         """Let an attempt that was sent last until the deadline of the call."""

@@ -131,10 +131,10 @@ class Joins:
             return
         session, ended = self._exchange.session, trio.Event()
         seconds = max(0.0, sent + JOIN_LIFE - trio.current_time())
-        session.wind_up(partial(_cancel_when_answered, call, ended), is_awaited=False, seconds=seconds)
+        session.wind_up(partial(_cancel_when_answered, call, ended), seconds=seconds)
         # If a later join was answered, this one was probably dropped.
         if sent >= self._answered:
-            session.wind_up(ended.wait, is_awaited=True, seconds=LAST_WAIT)
+            session.wind_up(ended.wait, group=(self._operation.stream, self._operation.group), seconds=LAST_WAIT)
 
 
 async def _cancel_when_answered(call: ClientCall, ended: trio.Event) -> None:

@@ -269,6 +269,8 @@ async def _wait_for_page(
             await exchange.session.watch.confirm()
     while True:
         await read.prepare(exchange, count, max_bytes, left)
+        if exchange.session.channel.is_congested and read.call is not None and not read.call.stream_id:
+            await exchange.wait_for_stream(read.call)
         received = read.bytes_received
         with trio.move_on_after(PATIENCE) as waiting:
             await read.fill(exchange, count, max_bytes, left)

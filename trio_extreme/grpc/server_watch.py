@@ -20,6 +20,7 @@ from typing import Any
 
 import trio
 
+from trio_extreme.engine.gossip import Member
 from trio_extreme.errors import NotReady
 from trio_extreme.grpc.calls import CallCut, CallFailed, CallNotProcessed, CallNotRouted, Status
 from trio_extreme.grpc.channel import Channel
@@ -60,11 +61,14 @@ class ServerWatch:
         self._held: list[tuple[ClientCall, CallFailed, int]] = []
         self._wanted = trio.Event()
         self._checked = trio.Event()
+        # The members by the check that is running, and by the last one that has ended.
+        self._found: Sequence[Member] = ()
+        self._members: Sequence[Member] = ()
 
     def begin(self, gossip: Any) -> None:
         """Take the answer of a ping. The first one says which server the session is with."""
         if self._instances is None:
-            self._instances = _instances_in([gossip])
+            self._instances = _instances_in(read_members([gossip]))
             self._trusted_until = trio.current_time() + self._interval
 
     def doubt(self) -> None:
@@ -79,6 +83,16 @@ class ServerWatch:
         await self._checked.wait()
         if self._problem:
             raise RetryLater(NotReady(f"the server is unavailable: {self._problem}"), executed=False)
+
+    async def next_gossip(self, seconds: float) -> Sequence[Member]:
+        """Return the members by the next check, and ask for one after this time. Empty if it fails."""
+        checked = self._checked
+        with trio.move_on_after(seconds):
+            await checked.wait()
+        if self._checked is checked:
+            self._wanted.set()
+        await checked.wait()
+        return self._members
 
     def screen(self, returns: int, call: ClientCall, error: CallError) -> bool:
         """Note why a call fails that began at this value of `returns`. Return True to hold it until the next check."""
@@ -106,7 +120,9 @@ class ServerWatch:
         held, checked = self._held, self._checked
         self._held, self._wanted, self._checked = [], trio.Event(), trio.Event()
         was_failing, self._is_doubted, self._trusted_until = bool(self._problem), False, -inf
+        self._found = ()
         self._problem = await self._ask()
+        self._members = self._found
         if not self._problem:
             self.returns += was_failing
             self._trusted_until = trio.current_time() + self._interval
@@ -119,7 +135,8 @@ class ServerWatch:
         headers = {"authorization": self.authorization.decode()} if self.authorization else {}
         try:
             with trio.fail_after(self._timeout):
-                self._compare(_instances_in(await self._read_gossip(headers)))
+                self._found = read_members(await self._read_gossip(headers))
+                self._compare(_instances_in(self._found))
         except trio.TooSlowError:
             return f"no answer within {self._timeout:g} s (attempt_timeout)"
         except CALL_ERRORS as error:
@@ -148,8 +165,8 @@ class ServerWatch:
                 self._on_restart(is_new)
 
 
-def _instances_in(answers: Sequence[Any]) -> set[bytes]:
-    return {member.instance_id for member in read_members(answers) if member.is_alive and member.instance_id}
+def _instances_in(members: Sequence[Member]) -> set[bytes]:
+    return {member.instance_id for member in members if member.is_alive and member.instance_id}
 
 
 def _as_unavailable(failure: CallFailed) -> CallFailed:

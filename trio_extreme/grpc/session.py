@@ -7,7 +7,7 @@ proxy, the server may change meanwhile: `server_watch.py` notices that.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine, Hashable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -19,6 +19,7 @@ import trio
 from google.protobuf.message import DecodeError
 
 from trio_extreme.engine.codec import EncodedCredentials
+from trio_extreme.engine.gossip import Member
 from trio_extreme.engine.pending import OPEN, SENT, PendingRequest
 from trio_extreme.engine.pending_subscription import PendingSubscription
 from trio_extreme.engine.session import Session, SessionContext
@@ -27,7 +28,7 @@ from trio_extreme.grpc.appends import CHECK_INTERVAL, AppendCalls
 from trio_extreme.grpc.calls import CallFailed, Status
 from trio_extreme.grpc.channel import Channel
 from trio_extreme.grpc.client_call import CallError, ClientCall
-from trio_extreme.grpc.exchange import Exchange, Features
+from trio_extreme.grpc.exchange import Exchange, Features, GroupKey
 from trio_extreme.grpc.node import read_features
 from trio_extreme.grpc.refusals import (
     CALL_ERRORS,
@@ -65,6 +66,8 @@ async def ask_features(exchange: Exchange, _: AskFeatures) -> Features:
 class GrpcSession(Session):
     """A session over a channel, which has as many HTTP/2 connections as its calls need."""
 
+    has_gossip = True
+
     def __init__(self, context: SessionContext, channel: Channel, handlers: Mapping[type, Handler]) -> None:
         super().__init__(context)
         self.channel = channel
@@ -80,7 +83,7 @@ class GrpcSession(Session):
         self._features: Features | None = None
         self._nursery: trio.Nursery
         self._has_started = trio.Event()
-        self._winding_up: set[trio.Event] = set()
+        self._winding_up: dict[trio.Event, GroupKey] = {}
         self._counted = (0, 0)
 
     async def greet(self, check_credentials: Callable[[], Awaitable[None]], credentials: EncodedCredentials) -> None:
@@ -133,12 +136,15 @@ class GrpcSession(Session):
             if exchange.acknowledge is not None:
                 exchange.acknowledge(take)
 
-    async def flushed(self) -> None:
+    async def flushed(self, group: GroupKey | None = None) -> None:
         # The tasks of consumers that were just cancelled begin to leave in this time.
         await self.channel.flushed()
         await trio.lowlevel.checkpoint()
-        await self.wound_up()
+        await self.wound_up(group)
         await self.channel.flushed()
+
+    async def next_gossip(self, seconds: float) -> Sequence[Member]:
+        return await self.watch.next_gossip(seconds)
 
     def update_counters(self) -> None:
         sent, received = self.channel.bytes_sent, self.channel.bytes_received
@@ -179,7 +185,7 @@ class GrpcSession(Session):
             return self.watch.screen(returns, call, error)
         self.watch.doubt()
         find_features = partial(self.features, credentials)
-        self.wind_up(partial(self._stops.judge, call, error, operation, find_features), is_awaited=False)
+        self.wind_up(partial(self._stops.judge, call, error, operation, find_features))
         return True
 
     async def features(self, credentials: EncodedCredentials) -> Features:
@@ -202,24 +208,28 @@ class GrpcSession(Session):
         request.deliver((value, error))
 
     def wind_up(
-        self, work: Callable[[], Coroutine[Any, Any, None]], *, is_awaited: bool, seconds: float | None = None
+        self,
+        work: Callable[[], Coroutine[Any, Any, None]],
+        *,
+        group: GroupKey | None = None,
+        seconds: float | None = None,
     ) -> None:
         async def run() -> None:
             with trio.move_on_after(self.settings.attempt_timeout if seconds is None else seconds):
                 await work()
-            self._winding_up.discard(done)
+            self._winding_up.pop(done, None)
             done.set()
 
         done = trio.Event()
         if self.cause is None:
             self._nursery.start_soon(run)
-            if is_awaited:
-                self._winding_up.add(done)
+            if group is not None:
+                self._winding_up[done] = group
 
-    async def wound_up(self) -> None:
+    async def wound_up(self, group: GroupKey | None) -> None:
         # A consumer that has just been cancelled begins to leave at its next turn.
         await trio.lowlevel.checkpoint()
-        for done in tuple(self._winding_up):
+        for done in [done for done, key in self._winding_up.items() if group in (None, key)]:
             await done.wait()
 
     def count(self, *, sent: int = 0, received: int = 0) -> None:

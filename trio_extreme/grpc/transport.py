@@ -94,6 +94,10 @@ class GrpcTransport(Transport):
         result: T = appends.read_answer(operation, value) if operation.is_append else value  # type: ignore[arg-type, assignment]
         return result
 
+    def measure_page(self, answer: Answer) -> int:
+        page: Any = answer[0]
+        return 0 if page is None else int(page.size)
+
     def decode_events(self, bodies: Sequence[bytes]) -> tuple[Sequence[Positioned], ProtocolError | None]:
         return events.decode_events(bodies)
 

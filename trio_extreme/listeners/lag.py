@@ -9,6 +9,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Sequence
 from contextlib import suppress
+from copy import deepcopy
 from datetime import UTC, datetime
 from operator import attrgetter
 from typing import Any, NamedTuple
@@ -97,6 +98,9 @@ class Lag:
             await trio.sleep(_INTERVAL)
             if self.is_receiving:
                 self._backlog = None
+                if len(self._events) > 1 and self._delivery.oldest is None:
+                    # All are handled, and only a copy does not keep its whole page in memory.
+                    self._events = [deepcopy(self._events[-1])]
                 await self._busy.park()
             elif received == self._received and self._source.conn.is_connected:
                 # The listener meets the same error when it continues.
@@ -107,7 +111,7 @@ class Lag:
         """Return what is left. `is_live` says that the subscription has caught up."""
         # Each attribute is read once, because the listener's thread may replace it.
         handled, received, subscription, backlog = self._handled, self._events, self._subscription, self._backlog
-        buffered = None if subscription is None else subscription.statistics().lag
+        buffered = None if subscription is None else subscription._lag  # noqa: SLF001 - no part of the interface
         oldest = _first_after(handled, self._delivery.oldest, received, backlog)
         if self._source.stream == ALL:
             end, events = None, self._count_in_log(handled, buffered if is_live else None, backlog)

@@ -97,6 +97,9 @@ class Redirected:
 
     `endpoint` is the master's (host, port) as the node reports it. None means that it does not know the master, so all
     nodes are asked.
+
+    The connection also moves if its node has lost its cluster. `endpoint` is then the new node, which need not be the
+    master, or None if the connection goes back to the single address of its settings.
     """
 
     endpoint: tuple[str, int] | None
@@ -116,6 +119,9 @@ Change: TypeAlias = Connected | Lost | Reconnecting | Redirected | Closed
 @dataclass(frozen=True, slots=True)
 class SubscriptionStatistics:
     """The events that one subscription has buffered for you. `stream` is empty for the log of all streams.
+
+    `buffered_events` counts the live events that wait in its buffer. For a catch-up or live subscription,
+    `buffered_bytes` also counts the events that you are iterating over, and a page that was requested ahead.
 
     `lag` is how many events of the stream a catch-up subscription had still to deliver when it last heard of the
     stream's end; None if that is unknown, as for the log. For a persistent subscription, `group` is its group, `held`

@@ -45,11 +45,13 @@ class RetryLater(Exception):
     request itself. `error` is what to raise if it is not sent again.
     """
 
-    def __init__(self, error: TrioExtremeError, *, executed: bool, is_cut: bool = False) -> None:
+    def __init__(self, error: TrioExtremeError, *, executed: bool, is_cut: bool = False, is_busy: bool = False) -> None:
         super().__init__(error)
         self.error = error
         self.executed = executed
         self.is_cut = is_cut
+        #: True if the node is overloaded, which says nothing about its state in the cluster.
+        self.is_busy = is_busy
 
 
 class Operation(Generic[T]):
@@ -195,4 +197,4 @@ def not_master(plain: Endpoint | None, secure: Endpoint | None) -> NotMaster:
 def not_ready(*, is_busy: bool = False) -> RetryLater:
     state = "too busy" if is_busy else "not ready"
     msg = f"the node is {state}: it is starting, stopping, or has no master at the moment"
-    return RetryLater(NotReady(msg), executed=False)
+    return RetryLater(NotReady(msg), executed=False, is_busy=is_busy)

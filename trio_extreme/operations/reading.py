@@ -56,6 +56,11 @@ class OpenRead(Protocol):
     def close(self) -> None:
         """Stop the server, and drop what it has sent ahead."""
 
+    @property
+    def held_bytes(self) -> int:
+        """The bytes that the server has sent ahead."""
+        ...
+
 
 class Cursor:
     """Belongs to one reader, and lets a transport continue its read from page to page.
@@ -109,7 +114,10 @@ class ReadPage(Operation[T]):
     """Read at most `count` events."""
 
     is_harmless = can_be_forwarded = True
+    count: int
     cursor: Cursor | None = None
+    #: The mean bytes of the events that its reader has got so far; 0 if there were none.
+    event_size = 0.0
 
 
 class ReadStream(ReadPage[StreamPage]):

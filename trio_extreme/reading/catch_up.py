@@ -59,6 +59,12 @@ Some records become readable a little later than they count, and some never do (
 GAP_TIMEOUT = 10.0
 """The same for pages that end before an event that was pushed to us, and so must become readable."""
 
+RECREATION_TIMEOUT = 0.1
+"""The same for a stream that reads as missing. It is short, because every soft-deleted stream looks like that.
+
+A server acknowledges the append that recreates such a stream a moment before reads show it.
+"""
+
 _FIRST_DELAY, _LONGEST_DELAY = 0.001, 0.25
 
 
@@ -119,8 +125,17 @@ class CatchUpSubscription(SingleSubscription[E]):
         """Return how many events it holds at this moment, and how many are left if that is known."""
         if not self._inside:
             return SubscriptionStatistics(self._stream, 0, 0)
-        events, size = (0, 0) if self._mailbox is None else (self._mailbox.events, self._mailbox.bytes)
-        return SubscriptionStatistics(self._stream, events, size, events if self._live else self._position.lag)
+        mailbox, size = self._mailbox, self._measure_lists() + self._pager.held_bytes
+        events, size = (0, size) if mailbox is None else (mailbox.events, mailbox.bytes + size)
+        return SubscriptionStatistics(self._stream, events, size, self._lag)
+
+    @property
+    def _lag(self) -> int | None:
+        """The `lag` of `statistics`, without the cost of measuring the events."""
+        mailbox = self._mailbox
+        if not self._inside:
+            return None
+        return mailbox.events if self._live and mailbox is not None else self._position.lag
 
     async def _start(self) -> None:
         self._position = position = await self._find_start()
@@ -172,15 +187,18 @@ class CatchUpSubscription(SingleSubscription[E]):
 
     async def _catch_up(self) -> None:
         """Take one step towards being live: read a page, or subscribe."""
+        subscribes, steps = self._at_end and self._mailbox is None, self._engine.catch_up_steps
+        if subscribes and self._pause:
+            await trio.sleep(self._pause)
+            self._pause = 0.0
         try:
-            if self._at_end and self._mailbox is None:
-                if self._pause:
-                    await trio.sleep(self._pause)
-                    self._pause = 0.0
-                await self._subscribe(self._operation)
-            else:
-                await self._read()
+            steps.acquire_nowait()
+        except trio.WouldBlock:
+            await steps.acquire()  # noqa: ASYNC120 - the exception is no error
+        try:
+            await (self._subscribe(self._operation) if subscribes else self._read())
         finally:
+            steps.release()
             if self._error is not None:
                 # The block may have been left just when the answer came.
                 self._reset()
@@ -193,7 +211,11 @@ class CatchUpSubscription(SingleSubscription[E]):
         except StreamNotFound as error:
             self._report_reconnect()
             await self._check_end(error)
-            self._accept_missing()
+            is_expected = self._mailbox is not None and not (self._position.reached or self._position.held_back)
+            if is_expected and self._waited < RECREATION_TIMEOUT:
+                await self._pause_before_reading_again()
+            else:
+                self._accept_missing()
             return
         self._report_reconnect()
         await self._check_end(page)
@@ -201,16 +223,21 @@ class CatchUpSubscription(SingleSubscription[E]):
         if self._live:
             return
         if not self._at_end:
-            await self._pager.fetch_ahead(self._position.next)
+            # While subscriptions queue for their steps, pages ahead would bypass that limit.
+            if not self._engine.catch_up_steps.statistics().tasks_waiting:
+                await self._pager.fetch_ahead(self._position.next)
         elif self._mailbox is not None and not self._queue:
             # The pages end before the pushed events begin. Read again a little later, but not for ever.
             if self._waited >= (GAP_TIMEOUT if self._position.held_back else END_TIMEOUT):
                 self._stop_waiting_for_pages()
                 self._go_live()
             else:
-                delay = min(_LONGEST_DELAY, max(_FIRST_DELAY, self._waited))
-                self._waited += delay
-                await trio.sleep(delay)
+                await self._pause_before_reading_again()
+
+    async def _pause_before_reading_again(self) -> None:
+        delay = min(_LONGEST_DELAY, max(_FIRST_DELAY, self._waited))
+        self._waited += delay
+        await trio.sleep(delay)
 
     def _accept(self, page: Any) -> None:
         events = self._position.take_page(page)

@@ -43,7 +43,7 @@ class LiveSubscription(SingleSubscription[E]):
 
     def statistics(self) -> SubscriptionStatistics:
         """Return how many events it holds at this moment."""
-        return SubscriptionStatistics(self._stream, self._mailbox.events, self._mailbox.bytes)
+        return SubscriptionStatistics(self._stream, self._mailbox.events, self._mailbox.bytes + self._measure_lists())
 
     async def _start(self) -> None:
         confirmation = await self._open(self._operation, self._mailbox, lasting=True)

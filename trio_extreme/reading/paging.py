@@ -104,7 +104,7 @@ class Pager:
 
     def _examines(self, limit: int) -> int:
         """Return how many events the next page examines if the reader wants this many more."""
-        count = min(limit, self._sizer.count)
+        count = limit if limit < self._sizer.count else self._sizer.count  # noqa: FURB136 - a call for each page
         if self._empty_pages > count:
             # These are numbers of scavenged events. Pages grow slowly, because the next events may be large.
             return min(self._empty_pages, self._page_size)
@@ -115,6 +115,7 @@ class Pager:
         self._requested = self._examines(limit)
         operation = self._operation(start, self._requested)
         operation.cursor, self.cursor.left = self.cursor, limit
+        operation.event_size = self._sizer.mean_sent
         return operation
 
     async def _fetch(self, start: int | Position, deadline: float, limit: int) -> Any:
@@ -140,6 +141,14 @@ class Pager:
     def is_fresh(self) -> bool:
         """True if the last page was requested from the current server."""
         return self._server == self._requests.servers
+
+    @property
+    def held_bytes(self) -> int:
+        """The bytes that have arrived ahead of the reader. Any thread may ask."""
+        ahead, read = self._ahead, self.cursor.read
+        answer = None if ahead is None else ahead.answer
+        size = 0 if answer is None else self._requests.codec.measure_page(answer)
+        return size if read is None else size + read.held_bytes
 
     def drop(self) -> None:
         """Forget the page that was requested ahead, and what the server has sent beyond it."""

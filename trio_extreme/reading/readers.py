@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import islice
 from types import TracebackType
-from typing import Generic, Protocol, Self, TypeVar
+from typing import Any, Generic, Protocol, Self, TypeVar
 
 import trio
 from trio.lowlevel import checkpoint, checkpoint_if_cancelled
@@ -38,6 +38,8 @@ TURN = 0.005
 Counting items instead would make a live subscription fall behind: each time other tasks run, the socket brings several
 hundred more events.
 """
+
+_NOTHING: Iterator[Any] = iter(())
 
 
 class ListIterator(ABC, Generic[T]):
@@ -97,6 +99,9 @@ class ListIterator(ABC, Generic[T]):
         self._busy = True
         try:
             if fetch:
+                # The wait may be long, and a list keeps its whole page in memory.
+                self._list = ()
+                self._items = self._rest = _NOTHING
                 self._list = await self._take()
                 self._at = 0
             else:
@@ -108,7 +113,7 @@ class ListIterator(ABC, Generic[T]):
     def _drop_list(self) -> None:
         """Forget the items that were fetched and not handed out."""
         self._list = ()
-        self._items = self._rest = iter(())
+        self._items = self._rest = _NOTHING
 
     def _refuse_second_task(self) -> None:
         if self._busy:

@@ -178,6 +178,12 @@ class SingleSubscription(ListIterator[E], Subscription[E]):
     async def _advance(self) -> None:
         """Wait for the server, and add new items to `_queue`, or set `_error`."""
 
+    def _measure_lists(self) -> int:
+        """Return the bytes of the events that it keeps in lists, handed out or not. Any thread may call it."""
+        lists = [items for items in (self._list, *self._queue.copy()) if not isinstance(items, Notice)]
+        events = (event for items in lists for event in items if not isinstance(event, Notice))
+        return sum(len(event.data) + len(event.metadata) + len(event.type) + len(event.stream) for event in events)
+
     async def next_with_notices(self) -> E | Notice:
         """Return the next event or notice."""
         # First, because the other task would get notices too.

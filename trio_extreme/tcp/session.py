@@ -29,6 +29,7 @@ from trio_extreme.tcp.batch import PendingFrames
 from trio_extreme.tcp.groups import encode_settlements
 from trio_extreme.tcp.node import Identify
 from trio_extreme.tcp.outbox import BATCH_SIZE, Outbox
+from trio_extreme.tcp.page_budget import PageBudget
 from trio_extreme.tcp.pushes import deliver_to_subscription
 from trio_extreme.tcp.writing import encode_append
 from trio_extreme.wire.commands import Command, decode_text
@@ -71,6 +72,7 @@ class TcpSession(Session):
         numbers = map(partial(int.to_bytes, length=8, byteorder="little"), count(1))
         self._correlations = map(self._prefix.__add__, numbers)
         self._next_correlation = self._correlations.__next__
+        self._pages = PageBudget(self._send_page, self._ask_for_sign_of_life)
         self._last_received = trio.current_time()
         # Bytes of an unfinished frame since the last sign of life.
         self._partial_bytes = 0
@@ -104,6 +106,8 @@ class TcpSession(Session):
         correlation = self._next_correlation()
         request.queue(self.number, correlation)
         self.requests[correlation] = request
+        if request.is_page and not self._pages.admit(request):
+            return
         is_alone = request.limiter.in_flight == 1
         if self._write_at_once is None or not self.outbox.is_idle or not is_alone or request.size > BATCH_SIZE:
             self.outbox.put(request)
@@ -120,6 +124,13 @@ class TcpSession(Session):
         self._counters.frames_sent += 1
         if written < request.size:
             self.outbox.put_rest(frame[written:])
+
+    def _send_page(self, request: PendingRequest[Any], count: int) -> None:
+        page: Any = request.operation
+        if count < page.count:
+            page.count = count
+            request.command, request.payload = self._codec.encoders[type(page)](page)
+        self.outbox.put(request)
 
     def submit_batch(self, appends: Sequence[Arguments], credentials: EncodedCredentials) -> Batch:
         correlations = list(islice(self._correlations, len(appends)))
@@ -153,6 +164,8 @@ class TcpSession(Session):
 
     def forget(self, request: PendingRequest[Any]) -> None:
         known = self.requests.pop(request.correlation, None)
+        if request.is_page:
+            self._pages.forget(request)
         if isinstance(known, PendingSubscription) and known.state in (SENT, OPEN):
             # Without credentials, which are not checked here: servers up to 5.0 cannot read an empty password before an
             # empty payload, and close the connection (docs/protocol.md, 1.2).
@@ -168,7 +181,7 @@ class TcpSession(Session):
         frames = partial(encode_settlements, request.correlation, request.credentials.data, request.answer[1])
         self.outbox.put_joined(lambda: frames(take()))
 
-    async def flushed(self) -> None:
+    async def flushed(self, group: tuple[str, str] | None = None) -> None:  # noqa: ARG002 - there is one outbox
         await self.outbox.flushed()
 
     def end(self, cause: TrioExtremeError) -> None:
@@ -220,16 +233,29 @@ class TcpSession(Session):
                 request.take(batch)  # pyright: ignore[reportAttributeAccessIssue]
             elif request.is_subscription:
                 deliver_to_subscription(request, batch)
-            elif batch[0] == SKIPPED:
-                request.fail(too_large(batch[3][0]))
+            elif request.is_page or batch[0] == SKIPPED:
+                self._deliver_large(request, batch)
             else:
                 request.deliver((batch[0], batch[3][0]))
             if request.state is DONE:
                 self.requests.pop(batch[2], None)
         self._buffer.check()
 
+    def _deliver_large(self, request: PendingRequest[Any], batch: FrameBatch) -> None:
+        """Deliver a page, or any answer that was skipped for its size."""
+        self._note_arrival(batch)
+        if batch[0] == SKIPPED:
+            request.fail(too_large(batch[3][0]))
+        else:
+            request.deliver((batch[0], batch[3][0]))
+
+    def _note_arrival(self, batch: FrameBatch) -> None:
+        command, _, correlation, bodies = batch
+        self._pages.note_answer(correlation, self.settings.max_frame_size if command == SKIPPED else len(bodies[0]))
+
     def _handle_unsolicited(self, batch: FrameBatch) -> None:
         command, _, correlation, bodies = batch
+        self._note_arrival(batch)
         if command == Command.HEARTBEAT_REQUEST:
             for _ in bodies:
                 # A peer that keeps asking and never reads the answers must not fill our memory with them.
@@ -273,7 +299,12 @@ class TcpSession(Session):
         return self._last_received
 
     def _send_heartbeat(self) -> None:
-        self.outbox.put_urgent(encode_frame(Command.HEARTBEAT_REQUEST, self._next_correlation()))
+        self._ask_for_sign_of_life()
+
+    def _ask_for_sign_of_life(self) -> bytes:
+        correlation = self._next_correlation()
+        self.outbox.put_urgent(encode_frame(Command.HEARTBEAT_REQUEST, correlation))
+        return correlation
 
     def _describe_silence(self, seconds: float) -> str:
         if self._partial_bytes:

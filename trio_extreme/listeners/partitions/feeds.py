@@ -220,6 +220,8 @@ class Feeds:
                     items = await events.next_list_with_notices()
                 before = feed.position
                 self._receive(feed, items)
+                # The next wait may be long, and the items keep their whole page in memory.
+                del items
                 self._join_other(feed, before)
 
     async def _make_room(self, feed: Feed) -> None:

@@ -1,0 +1,199 @@
+"""Leaves a node that has lost its cluster, as in a network partition.
+
+Such a node keeps its connections and subscriptions, answers heartbeats and serves reads, but gets no new events.
+
+Rule 1: the only reliable sign is that the node's own state stays leaderless. Who is listed as alive says nothing.
+Rule 2: a check that fails shows nothing, and a node is left only for one that accepts connections.
+Rule 3: a healthy session makes at most one request for this in `CHECK_INTERVAL`.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from contextlib import suppress
+from math import inf
+
+import trio
+
+from trio_extreme.engine.connecting import only_node, open_stream
+from trio_extreme.engine.current_session import CurrentSession
+from trio_extreme.engine.gossip import LEADERLESS, Member
+from trio_extreme.engine.nodes import NodeAddress, NodeSelector, SeedAddress
+from trio_extreme.engine.session import Session
+from trio_extreme.errors import AccessDenied, NotAuthenticated, NotMaster, ServerError, TrioExtremeError
+from trio_extreme.model.nodes import Endpoint
+from trio_extreme.net.reminders import Reminder
+from trio_extreme.net.transport import Connect
+from trio_extreme.operations.base import RetryLater
+from trio_extreme.operations.reading import ReadEvent
+
+logger = logging.getLogger("trio_extreme.connection")
+
+CHECK_INTERVAL = 10.0
+"""Seconds between two checks of a healthy node."""
+
+LONGEST_ELECTION = 6.0
+"""Seconds after which a leaderless node is taken for cut off. In recorded elections, nodes were leaderless for five."""
+
+_RECHECK_INTERVAL, _RECHECK_TIME = 2.0, 60.0
+"""A leaderless node is checked more often, but only for a while: all clients do so during an outage."""
+
+_MAX_SOURCES = 20
+_PROBED_STREAM = "trio_extreme-leader-check"
+
+
+class IsolationWatch:
+    """The checks of one session."""
+
+    def __init__(self, session: Session, nodes: NodeSelector, current: CurrentSession, connect: Connect) -> None:
+        self._session, self._settings = session, session.settings
+        self._nodes, self._node = nodes, nodes.chosen
+        self._current = current
+        self._connect = connect
+        self._address = nodes.address
+        self._endpoint = (self._settings.host, self._settings.port) if self._node is None else self._node.advertised
+        self._may_lead = self._node is None or self._node.is_master
+        # Where to read the gossip over TCP, best first.
+        self._sources: list[SeedAddress] = []
+
+    async def run(self) -> None:
+        """Return when the session is being left."""
+        while True:
+            if await self._next_state(CHECK_INTERVAL) in LEADERLESS and await self._watch_leaderless():
+                return
+
+    async def _watch_leaderless(self) -> bool:
+        """Return True if the node is being left, and False once it has a leader or cannot be checked any more."""
+        since = seen = trio.current_time()
+        reminder: Reminder | None = None
+        while trio.current_time() - seen < 3 * CHECK_INTERVAL:
+            is_early = trio.current_time() - since < _RECHECK_TIME
+            state = await self._next_state(_RECHECK_INTERVAL if is_early else CHECK_INTERVAL)
+            if state is None:
+                # Two elections must not add up to one partition.
+                if reminder is None and trio.current_time() - seen >= LONGEST_ELECTION:
+                    break
+                continue
+            if state not in LEADERLESS:
+                if reminder is not None:
+                    logger.info("the node at %s has a leader again", self._address)
+                break
+            seen = trio.current_time()
+            if seen - since < LONGEST_ELECTION - _RECHECK_INTERVAL / 10:
+                continue
+            if await self._leave(state):
+                return True
+            if reminder is None or reminder.take():
+                reminder = reminder or Reminder()
+                self._warn(state, seen - since)
+        return False
+
+    def _warn(self, state: str, seconds: float) -> None:
+        if self._nodes.is_cluster:
+            remedy = "no other node with a leader can be reached"
+        elif self._node is None:
+            remedy = "connect with the addresses of all nodes, so that the connection can move"
+        else:
+            remedy = f"{self._settings.address} cannot be reached either"
+        logger.warning(
+            "the node at %s has had no leader for %.0f s (its state is %s), and may be cut off from its cluster: reads "
+            "can be stale, subscriptions get no new events, and writes fail; %s",
+            self._address,
+            seconds,
+            state,
+            remedy,
+        )
+
+    # --- moving
+
+    async def _leave(self, state: str) -> bool:
+        """Begin to move to a better node, and return whether there is one."""
+        if self._node is None:
+            return False  # noqa: ASYNC910 - the check has waited
+        target: NodeAddress | None = None
+        try:
+            if self._nodes.is_cluster and (target := await self._nodes.discovery.find_other(self._endpoint)) is None:
+                return False
+            address = only_node(self._settings) if target is None else target.address
+            await trio.aclose_forcefully(await open_stream(self._settings, self._connect, address, is_first=False))
+        except TrioExtremeError:
+            return False  # noqa: ASYNC910 - the attempt has waited
+        if self._current.session is self._session:
+            logger.warning(
+                "the node at %s has lost its cluster (its state stays %s); moving to %s", self._address, state, address
+            )
+            self._nodes.leave_for(target)
+            self._current.leave()
+        return True
+
+    # --- the node's own state
+
+    async def _next_state(self, seconds: float) -> str | None:
+        """Return the state of the node after about this time, or None if it is unknown."""
+        if self._session.has_gossip:
+            # With a single address there is nowhere to go, which is not worth a request of its own.
+            members = await self._session.next_gossip(inf if self._node is None else seconds)
+            return self._state_in(members, is_own=True)
+        await trio.sleep(seconds)
+        if self._may_lead:
+            # Servers may check the user's rights before they look at their own state.
+            with suppress(NotMaster, AccessDenied, NotAuthenticated):
+                return await self._ask_leader()
+            self._may_lead = False
+        return await self._ask_web()
+
+    async def _ask_leader(self) -> str | None:
+        """Make a read that requires the leader. It needs no other connection, and the stream need not exist."""
+        probe = ReadEvent(_PROBED_STREAM, 0, resolve_links=False, require_master=True)
+        with trio.move_on_after(self._settings.attempt_timeout):
+            try:
+                await self._session.ask(probe, self._current.credentials)
+            except RetryLater as later:
+                return None if later.is_busy else "Unknown"
+            except (NotMaster, AccessDenied, NotAuthenticated):
+                raise
+            except TrioExtremeError as error:
+                return "Leader" if isinstance(error, ServerError) else None
+            return "Leader"
+        return None
+
+    async def _ask_web(self) -> str | None:
+        """Read the gossip at the node itself, or at a seed if its web port cannot be reached."""
+        if not self._sources:
+            self._add_source(None if self._node is None else self._node.web)
+            with suppress(TrioExtremeError):
+                self._sources += [each for each in await self._nodes.discovery.seeds() if each not in self._sources]
+        tried: list[SeedAddress] = []
+        is_suspect = False
+        while source := next((each for each in self._sources if each not in tried), None):
+            tried.append(source)
+            with suppress(TrioExtremeError):
+                members = await self._nodes.discovery.ask(source)
+                if (state := self._state_in(members, is_own=False)) is not None:
+                    return state
+                if member := self._find_in(members):
+                    # Another node lists it as dead, so its own gossip is worth further requests.
+                    is_suspect = True
+                    self._add_source(member.http)
+            self._sources.remove(source)
+            self._sources.append(source)
+            if not is_suspect:
+                break
+        return None
+
+    def _add_source(self, web: Endpoint | None) -> None:
+        source = self._nodes.discovery.seed_at(web)
+        if source is not None and source not in self._sources and len(self._sources) < _MAX_SOURCES:
+            self._sources.insert(0, source)
+
+    def _find_in(self, members: Sequence[Member]) -> Member | None:
+        tls = bool(self._settings.tls)
+        return next((member for member in members if member.endpoint(tls=tls) == self._endpoint), None)
+
+    def _state_in(self, members: Sequence[Member], *, is_own: bool) -> str | None:
+        """Return the state of the node, if this gossip knows it. A node always lists itself as alive."""
+        # A node that has restarted can be listed twice.
+        alive = [member for member in members if member.is_alive]
+        member = self._find_in(alive) or (alive[0] if is_own and len(alive) == 1 else None)
+        return None if member is None else member.state
