@@ -32,6 +32,7 @@ ASYNC_RULES = [*range(100, 107), 109, 110, 113, 116, *range(118, 124), 900, 912]
 CHECKPOINT_RULES = [910, 911]
 INTERNAL = re.compile(
     r"^(tests|benchmarks|examples)/|/(cli|browsing|faces|grpc)/|/copying/(?!copier)|/checkpoint_kit"
+    r"|/engine/isolation|/net/names"
     r"|/listeners/(control|follower|lag|parking|reaching|source|transactions|group|partitions/)"
     r"|/checkpoints/(sql\.|callers|driver|loans|postgres_(store|watch)|\w+_(connection|session))"
     r"|/aggregates/(appending|conflicts|loading|outages|turns)|/client/probing"

@@ -65,6 +65,18 @@ async def test_a_seed_whose_lookup_hangs_delays_no_more_than_a_dead_one(cluster,
 
 
 @both_protocols
+async def test_a_dead_leader_whose_lookup_hangs_does_not_prolong_the_election(cluster, grpc):
+    for _ in range(5):
+        dead = cluster.kill()
+        nodes = seeds(cluster, *[inf if node is dead else 0 for node in cluster.nodes])
+        with trio.fail_after(2.5):
+            async with open_connection(Settings(nodes=nodes, grpc=grpc)):
+                pass
+        cluster.start(dead)
+        await trio.sleep(5)
+
+
+@both_protocols
 async def test_the_error_blames_the_lookup(cluster, grpc):
     for address in {"nodes": seeds(cluster, inf, inf, inf)}, {"host": "inf.test"}:
         with pytest.raises(ConnectFailed, match=r"'inf\.test' was not looked up within 10 s: check the DNS") as failed:

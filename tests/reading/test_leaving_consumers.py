@@ -37,7 +37,7 @@ async def test_consumers_of_different_groups_do_not_wait_for_each_other(conn):
     streams = [f"jobs-{number}" for number in range(20)]
     for stream in streams:
         await create(conn, stream, 1)
-    with trio.fail_after(PROXY_LAG):
+    with trio.fail_after(PROXY_LAG):  # noqa: ASYNC912 - there are streams
         for stream in streams:
             await park_and_leave(conn, stream, 1)
     await trio.sleep(1)

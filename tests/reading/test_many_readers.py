@@ -90,6 +90,13 @@ async def test_readers_on_a_slow_link_keep_the_connection_and_let_other_calls_th
 
 
 @pytest.mark.parametrize("version", ["23.10"])
+async def test_the_server_hears_from_a_client_that_only_waits_for_its_pages(node):
+    async with open_slowly(node, 2e5) as conn:
+        await fill(conn, 200, 10_000)
+        assert (await read_all(conn), conn.statistics().reconnects) == (200, 0)
+
+
+@pytest.mark.parametrize("version", ["23.10"])
 async def test_pages_of_cancelled_readers_count_until_they_have_arrived(node):
     async with open_slowly(node) as conn:
         await fill(conn, 100, 100_000)

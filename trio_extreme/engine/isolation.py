@@ -110,7 +110,7 @@ class IsolationWatch:
     async def _leave(self, state: str) -> bool:
         """Begin to move to a better node, and return whether there is one."""
         if self._node is None:
-            return False  # noqa: ASYNC910 - the check has waited
+            return False
         target: NodeAddress | None = None
         try:
             if self._nodes.is_cluster and (target := await self._nodes.discovery.find_other(self._endpoint)) is None:
@@ -118,7 +118,7 @@ class IsolationWatch:
             address = only_node(self._settings) if target is None else target.address
             await trio.aclose_forcefully(await open_stream(self._settings, self._connect, address, is_first=False))
         except TrioExtremeError:
-            return False  # noqa: ASYNC910 - the attempt has waited
+            return False
         if self._current.session is self._session:
             logger.warning(
                 "the node at %s has lost its cluster (its state stays %s); moving to %s", self._address, state, address
@@ -146,7 +146,7 @@ class IsolationWatch:
     async def _ask_leader(self) -> str | None:
         """Make a read that requires the leader. It needs no other connection, and the stream need not exist."""
         probe = ReadEvent(_PROBED_STREAM, 0, resolve_links=False, require_master=True)
-        with trio.move_on_after(self._settings.attempt_timeout):
+        with trio.move_on_after(self._settings.attempt_timeout):  # noqa: ASYNC912 - the answer is awaited
             try:
                 await self._session.ask(probe, self._current.credentials)
             except RetryLater as later:

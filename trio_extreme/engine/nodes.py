@@ -209,9 +209,11 @@ class Discovery:
         # A seed whose name is slow to look up comes again after the others, so that it delays no failover.
         waiting = deque((seed, False) for seed in await self.seeds())
         while waiting:
-            seed, is_patient = waiting.popleft()
+            seed, is_again = waiting.popleft()
+            # During an election, nodes that see each other say all there is to know.
+            is_informed = any(_count_alive(members) > 1 for members in leaderless.values())
             try:
-                members = await self.ask(seed, is_patient=is_patient or not waiting)
+                members = await self.ask(seed, is_patient=(is_again or not waiting) and not is_informed)
                 if any(member.is_master for member in members):
                     return self._choose(members, avoid, has_leader=True)
                 leaderless[seed] = members
@@ -219,10 +221,10 @@ class Discovery:
                 raise
             except TrioExtremeError as error:
                 reasons[seed] = error
-                if isinstance(error, SlowLookup) and waiting and not is_patient:
+                if isinstance(error, SlowLookup) and waiting and not (is_again or is_informed):
                     waiting.append((seed, True))
         # A seed that is cut off sees the fewest live nodes.
-        for seed, members in sorted(leaderless.items(), key=lambda item: -sum(each.is_alive for each in item[1])):
+        for seed, members in sorted(leaderless.items(), key=lambda item: -_count_alive(item[1])):
             try:
                 return self._choose(members, avoid)
             except ConnectionLost as error:
@@ -339,6 +341,10 @@ class Discovery:
             raise ConnectionLost(msg) from error
         except OSError as error:
             raise ConnectionLost(f"nothing accepts connections there ({os_error_text(error)})") from error
+
+
+def _count_alive(members: Sequence[Member]) -> int:
+    return sum(member.is_alive for member in members)
 
 
 def authority_of(settings: Settings, address: SeedAddress) -> str:

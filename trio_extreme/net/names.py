@@ -39,7 +39,7 @@ async def look_up(host: str, port: int | None) -> Sequence[AddressInfo]:
         return await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     ask = partial(socket.getaddrinfo, _encode(host), port, type=socket.SOCK_STREAM)
     with suppress(socket.gaierror):
-        return ask(flags=socket.AI_NUMERICHOST)  # noqa: ASYNC910 - the caller connects next
+        return ask(flags=socket.AI_NUMERICHOST)
     try:
         limiter = _limiter.get()
     except LookupError:
@@ -85,7 +85,7 @@ async def connect_to_any(addresses: Sequence[AddressInfo], name: str) -> trio.So
         cause = ExceptionGroup("the attempts", errors) if errors else None
         raise OSError(f"all attempts to connect to {name} failed") from cause
     finally:
-        with trio.CancelScope(shield=True):
+        with trio.CancelScope(shield=True):  # noqa: ASYNC912 - usually no other attempt has succeeded
             for stream in opened:
                 await trio.aclose_forcefully(stream)
 

@@ -27,6 +27,9 @@ E = TypeVar("E", bound=Event)
 
 logger = logging.getLogger("trio_extreme.subscriptions")
 
+_EVENT_OVERHEAD = 100
+"""About the bytes of an event's id, numbers and names. Decoding the names only to measure them would be slow."""
+
 
 class Subscription(ABC, Generic[E]):
     """Under `async with`, an async iterator of events. It opens no nursery, so it works in an async generator."""
@@ -182,7 +185,7 @@ class SingleSubscription(ListIterator[E], Subscription[E]):
         """Return the bytes of the events that it keeps in lists, handed out or not. Any thread may call it."""
         lists = [items for items in (self._list, *self._queue.copy()) if not isinstance(items, Notice)]
         events = (event for items in lists for event in items if not isinstance(event, Notice))
-        return sum(len(event.data) + len(event.metadata) + len(event.type) + len(event.stream) for event in events)
+        return sum(len(event.data) + len(event.metadata) + _EVENT_OVERHEAD for event in events)
 
     async def next_with_notices(self) -> E | Notice:
         """Return the next event or notice."""

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
+from math import inf
 from typing import Any, NamedTuple
 
 import trio
@@ -26,6 +27,9 @@ from trio_extreme.operations.reading import ReadPage
 _KIB, _MIB = 2**10, 2**20
 
 _SMALL_PAGE = 64 * _KIB
+
+_HEARTBEAT_INTERVAL = 1.0
+"""By default, servers close a connection after three seconds without a byte from its client."""
 
 _FIRST_GUESS, _LEAST_GUESS = 32 * _KIB, _KIB
 """Bytes of an event whose reader has seen none: before any answer, and at least."""
@@ -69,6 +73,8 @@ class PageBudget:
         self._send, self._probe = send, probe
         self._small, self._large = _Share(_SMALL_BUDGET), _Share(PAGE_BYTES)
         self._arrived = 0
+        #: When the server should next hear from us, if pages are still arriving then.
+        self.heartbeat_due = inf
         self._guess: float = _FIRST_GUESS
         self._charges: dict[bytes, _Charge] = {}
         # Pages whose readers have gone. A server may never answer, so they also end with the answer to a later probe.
@@ -110,6 +116,12 @@ class PageBudget:
                 self._guess = max(_LEAST_GUESS, found, (self._guess + found) / 2)
             self._release(correlation)
 
+    def send_heartbeat(self) -> None:
+        """Show the server that we are there. Its own heartbeat waits behind the pages, and it would not wait for us."""
+        self.heartbeat_due = trio.current_time() + _HEARTBEAT_INTERVAL if self._charges else inf
+        if self._charges:
+            self._probe()
+
     def forget(self, request: PendingRequest[Any]) -> None:
         """Take a page that is given up, before its state changes."""
         correlation = request.correlation
@@ -131,7 +143,9 @@ class PageBudget:
         page: Any = request.operation
         share.used += size
         guessed = page.count if share is self._small and not page.event_size else 0
-        self._charges[request.correlation] = _Charge(share, size, guessed, trio.current_time(), self._arrived)
+        now = trio.current_time()
+        self._charges[request.correlation] = _Charge(share, size, guessed, now, self._arrived)
+        self.heartbeat_due = now + _HEARTBEAT_INTERVAL
 
     def _release(self, correlation: bytes) -> None:
         if self._abandoned:

@@ -210,7 +210,7 @@ class TcpSession(Session):
         except (trio.BrokenResourceError, trio.ClosedResourceError, OSError) as error:
             self.end(self._lost(f"it broke ({_reason(error)})", error))
 
-    def _received(self, chunk: bytes) -> None:
+    def _received(self, chunk: bytes) -> None:  # noqa: C901 - the hot path, where calls cost
         if len(self._first_bytes) < _SIGNATURE_SIZE:
             self._first_bytes += chunk[:_SIGNATURE_SIZE]
         self._counters.bytes_received += len(chunk)
@@ -219,9 +219,12 @@ class TcpSession(Session):
         # for the rest of that frame, answers to heartbeats too: the connection would live for days without an answer.
         begins = not self._partial_bytes
         self._partial_bytes += len(chunk)
-        if batches or begins or self._partial_bytes >= _SIGN_OF_LIFE:
+        is_much = self._partial_bytes >= _SIGN_OF_LIFE
+        if batches or begins or is_much:
             self._last_received = trio.current_time()
-        if batches or self._partial_bytes >= _SIGN_OF_LIFE:
+        if is_much and self._last_received >= self._pages.heartbeat_due:
+            self._pages.send_heartbeat()
+        if batches or is_much:
             self._partial_bytes = 0
         for batch in batches:
             self._counters.frames_received += len(batch[3])
