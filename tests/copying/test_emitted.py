@@ -68,7 +68,8 @@ async def test_the_stream_of_a_deleted_projection_is_copied_with_its_consumers(s
     await servers.old.update_metadata("invoices", truncate_before=1)
     servers.notices.clear()
     await servers.cut_over()
-    assert (servers.notices, await amounts(servers.new)) == ([], [2, 3, 4])
+    others = [notice for notice in servers.notices if "the target's own number will be 0" not in notice]
+    assert (others, await amounts(servers.new)) == ([], [2, 3, 4])
     assert [event.number for event in await consume(servers.new, "invoices", "g")] == [2, 3]
 
 

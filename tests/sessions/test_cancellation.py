@@ -15,6 +15,7 @@ from tests.sessions.scenario import client_tasks
 from tests.sessions.steps import GRPC, TCP, cancelled_at
 from trio_extreme import NewEvent, StreamMetadata, open_connection
 from trio_extreme.embedded import open_node
+from trio_extreme.grpc.consuming import PROXY_LAG
 
 pytestmark = pytest.mark.slow
 
@@ -96,7 +97,7 @@ async def test_a_cancelled_call_leaves_nothing(conn, action):
     tasks = client_tasks()
     assert await cancel_at_each_step(conn, action, check_all_quiet) > 3
     # Over gRPC, a consumer's call stays for a moment after its last ack.
-    await trio.sleep(0.06)
+    await trio.sleep(PROXY_LAG + 0.01)
     assert client_tasks() == tasks
 
 
@@ -111,13 +112,18 @@ async def test_a_call_cancelled_during_a_reconnect_leaves_nothing(node, conn, ac
     await fill(conn)
     tasks = client_tasks()
     assert await cancel_at_each_step(conn, action, check_all_quiet, lose_connection) > 3
+    await trio.sleep(PROXY_LAG + 0.01)
     assert client_tasks() == tasks
 
 
 @each_action(tcp=TYPICAL)
 @pytest.mark.parametrize("max_in_flight", [5000, 4])
-async def test_a_cancelled_call_does_not_disturb_other_tasks(version, action, max_in_flight, autojump_clock):
+async def test_a_cancelled_call_does_not_disturb_other_tasks(
+    version, action, max_in_flight, autojump_clock, monkeypatch
+):
     """With the lower limit, most requests wait in the limiter."""
+    # The other tasks never sleep, so the clock stands still, and a leaving consumer would stay for ever.
+    monkeypatch.setattr("trio_extreme.grpc.consuming.PROXY_LAG", 0)
     async with open_node(port=None, version=version) as node:
         settings = node.settings.replace(max_in_flight=max_in_flight)
         async with open_connection(settings, connect=node.connect) as conn:
