@@ -69,6 +69,10 @@ class MajorityCommitter(Committer):
         while (self._leads or self._keeps_waiters) and self._confirmed < written:
             await self._waiting.park()
 
+    async def wait_if_lost(self, written: int) -> None:  # noqa: ASYNC910 - it follows `wait_durable`
+        while self._keeps_waiters and self._confirmed < written:
+            await self._waiting.park()
+
     def lead(self, confirmed: int) -> None:
         """Become the master. A majority has the first `confirmed` batches of its log."""
         self._leads, self._confirmed = True, confirmed

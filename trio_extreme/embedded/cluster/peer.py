@@ -107,7 +107,8 @@ class Peer:
 
     def resign(self) -> None:
         """Stop being the master. The batches that no majority has are lost, and then servers restart."""
-        self._is_restart_due = self.is_isolated and not self.committer.is_durable
+        # A reply that a fault delays would be sent although its batch is lost, so then the connections are cut at once.
+        self._is_restart_due = self.is_isolated and not (self.committer.is_durable or self.node._injector.busy)  # noqa: SLF001 - hidden only from users
         self.committer.resign(keeps_connections=self._is_restart_due)
         self.inherited = ()
         self.service.role = State.UNKNOWN

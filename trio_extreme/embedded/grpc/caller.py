@@ -38,6 +38,8 @@ class Caller(Client):
         self.delayed_frames = 0
         self._call = call
         self._core = core
+        # The batches on which its latest answer depends.
+        self._written = 0
         self._requires_leader = call.headers.get("requires-leader", "").lower() == "true"
         self._answers: deque[tuple[int, bytes]] = deque()
         self._wake = trio.lowlevel.ParkingLot()
@@ -90,10 +92,13 @@ class Caller(Client):
         if message is None:
             raise handler_failed()
         await self._core.committer.wait_durable()
+        # The node may have resigned before this task had its turn.
+        await self._core.committer.wait_if_lost(self._written)
         return message
 
     def reply(self, command: Command, correlation: bytes, payload: bytes = b"") -> None:
         """Keep an answer or an event, or pass it to an active fault."""
+        self._written = self._core.committer.written
         if self._core.injector.busy:
             super().reply(command, correlation, payload)
         else:

@@ -143,6 +143,9 @@ class Committer:
         self._failure = self._failure or error
         self._idle.unpark_all()
 
+    async def wait_if_lost(self, written: int) -> None:  # noqa: ASYNC910 - it follows `wait_durable`
+        """Wait until the connections are cut, if a master of a cluster has dropped batches up to this count."""
+
     async def wait_durable(self) -> None:
         """Wait until all changes up to this moment are on the disk."""
         await trio.lowlevel.checkpoint()
