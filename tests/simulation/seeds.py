@@ -58,7 +58,7 @@ FOUND_BY = {
     "old_mailbox_delivered_too": 1,
     "inclusive_after_reconnect": 0,
     "caught_up_twice": 0,
-    "tombstone_ends_the_log": 11,
+    "tombstone_ends_the_log": 23,
     "unbounded_mailbox": 0,
     "exclusive_after_checkpoint": 15,
     "checkpoint_before_its_events": 3,

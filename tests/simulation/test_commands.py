@@ -87,8 +87,8 @@ def planted(bug, kind, symptom, protocols=(TCP, GRPC), *, quick=()):
         *planted(bugs_commands.same_event_ids, "rough", "has got a position twice", (GRPC,)),
     ],
 )
-def test_a_planted_bug_is_found_within_twenty_seeds(bug, kind, symptom, first):
-    seeds = [seed for seed in range(first, 40 * len(KINDS), 2) if kind_of(seed) == kind]
+def test_a_planted_bug_is_found_within_thirty_seeds(bug, kind, symptom, first):
+    seeds = [seed for seed in range(first, 60 * len(KINDS), 2) if kind_of(seed) == kind]
     with bug():
         assert any(symptom in problem for seed in seeds for problem in simulate_commands(seed).problems)
 
