@@ -57,3 +57,7 @@ def test_an_append_that_breaks_scavenges_is_found_within_twenty_seeds():
 def test_a_connection_that_stays_on_an_isolated_node_is_found(monkeypatch):
     monkeypatch.setattr("trio_extreme.engine.isolation.LEADERLESS", ())
     assert any("has lost its cluster" in problem for problem in simulate_cluster(FEW[0]).problems)
+
+
+def test_an_isolated_leader_with_many_held_replies_still_answers():
+    assert simulate_cluster(118).problems == []

@@ -69,6 +69,13 @@ class MajorityCommitter(Committer):
         while (self._leads or self._keeps_waiters) and self._confirmed < written:
             await self._waiting.park()
 
+    async def wait_for_room(self) -> None:
+        """Like `wait_durable`, but a node that has resigned reads on, even if it keeps replies that are lost."""
+        await trio.lowlevel.checkpoint()
+        written = self.written
+        while self._leads and self._confirmed < written:
+            await self._waiting.park()
+
     async def wait_if_lost(self, written: int) -> None:  # noqa: ASYNC910 - it follows `wait_durable`
         while self._keeps_waiters and self._confirmed < written:
             await self._waiting.park()

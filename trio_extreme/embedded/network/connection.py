@@ -189,7 +189,7 @@ class Connection:
         """
         if self._held_size > _PIECE or self._committer.is_overloaded:
             self._waits_for_disk = True
-            await self._committer.wait_durable()
+            await self._committer.wait_for_room()
             self._waits_for_disk = False
         idle_turns = 0
         while self._unsent > _PIECE and idle_turns < _IDLE_TURNS:

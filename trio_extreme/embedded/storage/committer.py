@@ -143,6 +143,10 @@ class Committer:
         self._failure = self._failure or error
         self._idle.unpark_all()
 
+    async def wait_for_room(self) -> None:
+        """Wait until a connection with many held replies may read again."""
+        await self.wait_durable()
+
     async def wait_if_lost(self, written: int) -> None:  # noqa: ASYNC910 - it follows `wait_durable`
         """Wait until the connections are cut, if a master of a cluster has dropped batches up to this count."""
 
