@@ -101,7 +101,7 @@ class Turn:
         self.started = trio.Event()
         #: The unfinished calls that its function has made, in any task.
         self.nested: set[Turn] = set()
-        # Those of them that the function itself awaits.
+        # The nested calls that the function itself awaits.
         self._awaited: list[Turn] = []
         self._task = trio.lowlevel.current_task()
         self._caller = on_behalf_of.get() or self._task

@@ -118,6 +118,7 @@ class Session(ABC):
 
     async def next_gossip(self, seconds: float) -> Sequence[Member]:
         """Return the next gossip that the session reads anyway, or read it after this time. Empty if that fails."""
+        # It is called only for a session that `has_gossip`.
         raise NotImplementedError
 
     def update_counters(self) -> None:  # noqa: B027 - a session may keep them current by itself

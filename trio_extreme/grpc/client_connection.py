@@ -64,7 +64,7 @@ class Pool(Protocol):
 
     #: The calls that have something to send and no stream yet, in order.
     waiting: dict[ClientCall, None]
-    #: Those of them that go first if the queue is long.
+    #: The waiting calls that go first if the queue is long.
     preferred: dict[ClientCall, None]
     bytes_sent: int
     bytes_received: int

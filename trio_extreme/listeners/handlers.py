@@ -142,6 +142,7 @@ class Handlers:
             if self._required is not None and (event.type in self._by_type or event.type not in types):
                 raise
         except Exception as error:
+            # The user's code can fail in any way for the event of another program.
             if event.type in types or is_error_of_parsing(error):
                 raise
             self._log_foreign(event, types, error)
