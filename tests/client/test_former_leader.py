@@ -1,6 +1,9 @@
 """A former leader that has not noticed its end refuses versions that are right. Callers do not get that refusal."""
 
 from contextlib import asynccontextmanager
+from random import Random
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -21,6 +24,7 @@ from trio_extreme import (
     open_connection,
 )
 from trio_extreme.embedded import User, open_cluster
+from trio_extreme.engine.stale_refusals import refusal_stands
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
@@ -40,18 +44,24 @@ async def open_at_leader(version, **options):
             assert_nothing_left(conn)
 
 
+async def depose(cluster):
+    """Let another node lead, and return the previous leader. It lacks the last event of "s", its metadata and "new"."""
+    former = cluster.master
+    with former.faults.pause():
+        cluster.isolate(former)
+        leader = await cluster.wait_for_master()
+        async with open_connection(leader.settings, connect=cluster.connect) as other:
+            await other.append("s", NewEvent("Missed"))
+            await other.append("new", NewEvent("Missed"))
+            await other.set_metadata("s", StreamMetadata(max_count=100))
+    return former
+
+
 @asynccontextmanager
 async def open_at_former_leader(version, **options):
-    """Like `open_at_leader`, but another node leads. Only that has event 1 of "s", its metadata, and "new"."""
+    """Like `open_at_leader`, but another node leads. Only that has event 1 of "s"."""
     async with open_at_leader(version, **options) as (cluster, conn):
-        former = cluster.master
-        with former.faults.pause():
-            cluster.isolate(former)
-            leader = await cluster.wait_for_master()
-            async with open_connection(leader.settings, connect=cluster.connect) as other:
-                await other.append("s", NewEvent("Missed"))
-                await other.append("new", NewEvent("Missed"))
-                await other.set_metadata("s", StreamMetadata(max_count=100))
+        await depose(cluster)
         assert conn.statistics().reconnects == 0
         yield cluster, conn
 
@@ -97,6 +107,86 @@ async def test_later_changes_keep_their_order(version):
             await trio.sleep(0.1)
             await conn.append("s", NewEvent("Second"))
         assert [event.type async for event in conn.read_stream("s")][2:] == ["First", "Second"]
+
+
+@both_protocols
+async def test_later_appends_wait_for_the_confirmation_even_if_several_may_be_under_way(version):
+    async def conflict():
+        with pytest.raises(WrongExpectedVersion):
+            await conn.append("s", NewEvent("Conflict"), expected=NO_STREAM)
+
+    async with open_at_leader(version) as (cluster, conn):
+        # This shows the client that the node keeps the order of appends that are under way together.
+        await conn.append_many([NewAppend("s", [NewEvent("Filler")], number) for number in range(3)])
+        await trio.sleep(1)
+        former = await depose(cluster)
+        async with trio.open_nursery() as nursery:
+            # In a cluster, the first change goes alone. Its prompt answer lets several follow.
+            nursery.start_soon(conflict)
+            former.faults.answer_late(0.05)
+            await trio.sleep(0.01)
+            nursery.start_soon(lambda: conn.append("s", NewEvent("First"), expected=4))
+            await trio.sleep(0.1)
+            end = former.store.log.end
+            nursery.start_soon(conn.append, "s", NewEvent("Second"))
+            await trio.sleep(0.1)
+            assert former.store.log.end == end
+        assert [event.type async for event in conn.read_stream("s")][4:] == ["Missed", "First", "Second"]
+
+
+@pytest.mark.parametrize("version", ["3.9.4", "4.1.1", "23.10"])
+async def test_the_commit_of_a_transaction_is_not_rejected_for_a_right_version(version):
+    async with open_at_leader(version) as (cluster, conn):
+        async with conn.transaction("s", expected=1) as transaction:
+            await transaction.write(NewEvent("Next"))
+            await depose(cluster)
+        assert [event.type async for event in conn.read_stream("s")] == ["Opened", "Missed", "Next"]
+
+
+@pytest.mark.parametrize("version", ["3.9.4", "4.1.1", "23.10"])
+async def test_a_leader_confirms_its_rejection_of_a_commit(version):
+    async def commit():
+        nonlocal sent
+        async with conn.transaction("s", expected=5) as transaction:
+            await transaction.write(NewEvent("Next"))
+            sent = conn.statistics().frames_sent
+
+    sent = 0
+    async with open_at_leader(version) as (_, conn):
+        with trio.fail_after(0.1), pytest.raises(WrongExpectedVersion):
+            await commit()
+        # The commit, and the empty append.
+        assert conn.statistics().frames_sent == sent + 2
+
+
+@both_protocols
+async def test_a_single_address_doubts_a_rejection_after_a_reconnect(version):
+    async with open_cluster(port=None, version=version) as cluster:
+        settings = cluster.master.settings.replace(operation_timeout=0.3)
+        async with open_connection(settings, connect=cluster.connect) as conn:
+            await conn.append("s", NewEvent("Opened"))
+            cluster.master.faults.kill_connections()
+            await trio.sleep(5)
+            await conn.read_event("s", 0)
+            await depose(cluster)
+            with pytest.raises(NotReady, match="still leads"):
+                await conn.append("s", NewEvent("Next"), expected=1)
+
+
+@pytest.mark.parametrize(("session", "stands"), [(1, True), (2, False)])
+async def test_only_the_session_that_rejected_a_change_can_confirm_that(session, stands):
+    operation = SimpleNamespace(changed_stream="s", require_master=None)
+    request = SimpleNamespace(operation=operation, session=1, deadline=10, credentials=None)
+    current = SimpleNamespace(session=SimpleNamespace(number=session, ask=AsyncMock()), rng=Random(0))
+    assert await refusal_stands(request, current, 1) is stands
+
+
+async def test_an_atomic_append_with_one_ordinary_conflict_costs_nothing():
+    async with open_at_leader("26.1") as (cluster, conn):
+        end = cluster.master.store.log.end
+        with pytest.raises(WrongExpectedVersion):
+            await conn.append_atomically([NewAppend("s", [NewEvent("Refused")], NO_STREAM)], checks={"t": 5})
+        assert cluster.master.store.log.end == end
 
 
 @both_protocols

@@ -5,7 +5,7 @@ import sys
 import time
 from pathlib import Path
 
-from tests.listeners.drivers import DRIVERS, Replica
+from tests.checkpoints.drivers import DRIVERS, Replica
 from trio_extreme import Park, Settings
 
 

@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 
-from tests.listeners.models import until
+from tests.checkpoints.models import until
 from tests.support.postgres import query
 from trio_extreme import ALL, Filter, Listener, ListenerState, NewEvent, PostgresCheckpoints
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 import pytest
 import trio
 
-from tests.listeners.models import SqliteModel
+from tests.checkpoints.models import SqliteModel
 from tests.support.listening import listen, run_for, running
 from trio_extreme import ALL, STOP, Handlers, NewEvent, Park, Retry, Stop
 

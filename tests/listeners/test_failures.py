@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from tests.listeners.models import AlchemyModel, SqliteModel, store_of_the_guide
+from tests.checkpoints.models import AlchemyModel, SqliteModel, store_of_the_guide
 from tests.sessions.steps import always_both_protocols
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, run_for, running

@@ -4,10 +4,10 @@ import threading
 
 import pytest
 
+from tests.checkpoints.drivers import DRIVERS, Alchemy, each_driver, inserting, replicas
+from tests.checkpoints.test_drivers import settings
 from tests.faces.using import BLOCKING, until, write
-from tests.listeners.drivers import DRIVERS, Alchemy, each_driver, inserting, replicas
 from tests.listeners.partitioned import owned
-from tests.listeners.test_drivers import settings
 from tests.support.postgres import query
 from trio_extreme import InvalidArgument, blocking
 
@@ -21,7 +21,7 @@ def key(event):
 
 
 @pytest.mark.postgres
-@each_driver("django")
+@each_driver()
 def test_partitions_run_side_by_side_and_count_once(driver, settings, dsn):
     async def handle(event, db):
         await insert(event, db)
@@ -55,7 +55,7 @@ def test_partitions_run_side_by_side_and_count_once(driver, settings, dsn):
     assert (first.error, second.error) == (None, None)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["SqlAlchemyCheckpoints", "DjangoCheckpoints"])
 def test_a_store_on_another_database_is_refused_by_name(settings, path, name):
     driver = Alchemy(BLOCKING, "pysqlite") if name.startswith("Sql") else DRIVERS["django"]

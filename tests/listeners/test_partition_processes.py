@@ -8,7 +8,7 @@ from random import Random
 import pytest
 import trio
 
-from tests.listeners.models import until
+from tests.checkpoints.models import until
 from tests.listeners.partitioned import Shop, clear, handled, rows, until_shared
 from tests.listeners.test_processes import node, start, suffer, url_of
 from tests.sessions.steps import GRPC, TCP
@@ -27,7 +27,7 @@ from trio_extreme import (
 
 __all__ = ["node", "start"]
 
-pytestmark = [pytest.mark.postgres, pytest.mark.long]
+pytestmark = pytest.mark.postgres
 
 REPLICA = "tests.listeners.partitioned_replica"
 FAULTS = [
@@ -152,6 +152,13 @@ def live(start, postgres, dsn, tmp_path):
     return run
 
 
+async def test_each_event_is_applied_once_and_in_order_through_a_kill_a_restart_and_a_deploy(live):
+    day = await live(TCP, 3, faults=[("replica", "kill"), ("database", "stop"), ("deploy", "number")])
+    assert day.number != 6
+    assert any(f" {day.number} partitions " in layout for layout in day.layouts)
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("version", [TCP, GRPC])
 async def test_each_event_counts_once_and_in_order_through_faults_and_deploys(live, dsn, version):
     day = await live(version, 2 * len(FAULTS))
@@ -159,16 +166,19 @@ async def test_each_event_counts_once_and_in_order_through_faults_and_deploys(li
     assert len(query(dsn, "SELECT DISTINCT pid FROM handled")) >= 2
 
 
+@pytest.mark.long
 async def test_the_rows_keep_the_model_exact_even_if_the_locks_fail(live):
     await live(TCP, 3, "--bug=shared_locks", faults=[("replica", "freeze"), ("replica", "kill"), ("database", "stop")])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("bug", ["two_owners", "passed_event"])
 async def test_a_planted_bug_is_caught(live, bug):
     with pytest.RaisesGroup(Inexact, flatten_subgroups=True, allow_unwrapped=True):
         await live(TCP, 30, f"--bug={bug}", faults=[("replica", "kill"), ("replica", "freeze")])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("place", ["transaction", "pipeline", "copy"])
 async def test_the_partitions_of_a_frozen_replica_are_taken_over(conn, node, start, dsn, place):
     shop = Shop(conn, dsn)

@@ -9,7 +9,7 @@ import trio
 from opentelemetry.sdk.metrics import MeterProvider
 from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 
-from tests.listeners.models import until
+from tests.checkpoints.models import until
 from tests.listeners.partitioned import INSERT, SETUP, Shop, clear, handled, owned, record, rows, until_shared
 from tests.sessions.steps import GRPC, TCP
 from tests.support.helpers import new_events
@@ -28,6 +28,7 @@ from trio_extreme import (
     SubscriptionDropped,
 )
 from trio_extreme.embedded import open_node
+from trio_extreme.listeners.partitions import feeds, replica
 from trio_extreme.listeners.partitions.layouts import hash_of
 from trio_extreme.telemetry import observe
 
@@ -506,6 +507,52 @@ async def test_it_waits_for_a_database_that_restarts(shop, postgres):
         await until(lambda: listener.status.state is ListenerState.OFFLINE)
         await trio.to_thread.run_sync(postgres.start)
         await shop.check(listener)
+
+
+async def test_events_that_arrive_while_a_partition_is_released_are_not_skipped(shop, monkeypatch):
+    def leave_and_put(queue, part):
+        monkeypatch.setattr(feeds.Queue, "put", put)
+        listener._partitioned._view.workers[queue.number].leave()
+        put(queue, part)
+
+    listener, put = shop.listener(), feeds.Queue.put
+    async with running(listener):
+        await until_shared([listener], 4)
+        await shop.write()
+        await shop.check(listener)
+        await trio.sleep(0.3)
+        monkeypatch.setattr(feeds.Queue, "put", leave_and_put)
+        await shop.write([0], 1)
+        await shop.check(listener)
+
+
+async def test_a_rebuild_just_before_a_change_of_the_layout_is_not_undone(shop, monkeypatch):
+    async def rebuild_and_change(*arguments):
+        monkeypatch.setattr(replica, "change_layout", change)
+        await shop.listener().rebuild(clear)
+        await change(*arguments)
+
+    single, listener, change = shop.listener(partitions=1), shop.listener(), replica.change_layout
+    await shop.write()
+    async with running(single):
+        await shop.check(single)
+    monkeypatch.setattr(replica, "change_layout", rebuild_and_change)
+    async with running(listener):
+        await until_shared([listener], 4)
+        await shop.check(listener)
+
+
+async def test_a_handler_that_hangs_sets_stalled_since_until_it_returns(shop, monkeypatch):
+    # More than one interval of the watch, so that no short wait of the replica counts.
+    monkeypatch.setattr("trio_extreme.net.reminders.PATIENCE", 1.5)
+    stuck = Stuck()
+    async with running(listener := shop.listener(stuck)):
+        await until_shared([listener], 4)
+        await shop.write()
+        with trio.fail_after(10):
+            await until(lambda: listener.status.stalled_since is not None)
+        stuck.released.set()
+        await until(lambda: listener.status.stalled_since is None)
 
 
 @long

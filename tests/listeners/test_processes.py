@@ -16,9 +16,9 @@ import psycopg
 import pytest
 import trio
 
-from tests.listeners.drivers import DRIVERS
-from tests.listeners.hosted import Hosted
-from tests.listeners.models import TIMEOUT, PostgresModel, SqliteModel, until
+from tests.checkpoints.drivers import DRIVERS
+from tests.checkpoints.hosted import Hosted
+from tests.checkpoints.models import TIMEOUT, PostgresModel, SqliteModel, until
 from tests.listeners.replica import SETUP
 from tests.sessions.steps import GRPC, TCP
 from tests.support.helpers import new_events

@@ -5,7 +5,7 @@ from math import inf
 import pytest
 import trio
 
-from tests.listeners.models import AlchemyModel, PostgresModel, SqliteModel
+from tests.checkpoints.models import AlchemyModel, PostgresModel, SqliteModel
 from tests.support.helpers import new_events
 from tests.support.listening import listen, running
 from trio_extreme import ALL, FileCheckpoints, Filter

@@ -7,7 +7,7 @@ from math import inf
 import pytest
 import trio
 
-from tests.listeners.models import AlchemyModel, PostgresModel, SqliteModel, until
+from tests.checkpoints.models import AlchemyModel, PostgresModel, SqliteModel, until
 from tests.sessions.steps import always_both_protocols
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running

@@ -18,8 +18,20 @@ find_command = runpy.run_path(str(ROOT / ".ci/readme.py"))["find_command"]
 
 def test_every_supported_python_is_tested():
     assert f"python: {json.dumps(PYTHONS)}\n" in WORKFLOW
-    # `nox -s newest` asks for that one.
-    assert re.findall(r'python-version: "(.+)"', WORKFLOW) == PYTHONS[-1:]
+    # `nox -s newest` asks for the newest Python, and the long sessions for the oldest.
+    assert re.findall(r'python-version: "(.+)"', WORKFLOW) == [PYTHONS[0], PYTHONS[0], PYTHONS[-1]]
+
+
+def test_pull_requests_get_all_checks_and_the_long_tests_run_weekly():
+    jobs = dict(re.findall(r"^  (\w+):\n((?:    .*\n)+)", WORKFLOW.partition("jobs:")[2], re.MULTILINE))
+    assert "  pull_request:\n" in WORKFLOW
+    assert "- run: .ci/run\n" in jobs["checks"]
+    assert "if:" not in jobs["checks"]
+    assert "github.event_name == 'schedule'" in jobs["long"]
+    sessions = re.search(r"session: \[(.*)\]", jobs["long"])[1].split(", ")
+    assert {"long", "postgres"} <= set(sessions)
+    noxfile = (ROOT / "noxfile.py").read_text("utf-8")
+    assert [name for name in sessions if f"def {name.replace('-', '_')}(" not in noxfile] == []
 
 
 @pytest.mark.parametrize(("name", "end"), [("demo", "trio-extreme demo"), ("test", "-m pytest -n 2")])

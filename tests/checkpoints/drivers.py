@@ -134,10 +134,9 @@ ALCHEMY = ["asyncpg", "async-psycopg", "psycopg", "psycopg2"]
 LENDING = [*ALCHEMY, "django"]
 
 
-def each_driver(*usual, of=DRIVERS):
-    """Parametrize a test with `driver`. All but the usual ones are for the long run."""
-    marks = {name: [] if name in usual else [pytest.mark.long] for name in of}
-    return pytest.mark.parametrize("driver", [pytest.param(DRIVERS[name], id=name, marks=marks[name]) for name in of])
+def each_driver(names=DRIVERS):
+    """Parametrize a test with `driver`."""
+    return pytest.mark.parametrize("driver", [DRIVERS[name] for name in names], ids=list(names))
 
 
 def inserting(driver):

@@ -11,9 +11,9 @@ from functools import partial
 import psycopg
 import pytest
 
+from tests.checkpoints.drivers import ALCHEMY, DRIVERS, LENDING, each_driver, inserting, replicas
+from tests.checkpoints.models import ROWS, SETUP, blocks_of
 from tests.faces.using import AIO, wait_until
-from tests.listeners.drivers import ALCHEMY, DRIVERS, LENDING, each_driver, inserting, replicas
-from tests.listeners.models import ROWS, SETUP, blocks_of
 from tests.support.helpers import new_events
 from tests.support.leaks import sockets_to
 from tests.support.postgres import PASSWORD, find_programs, query
@@ -80,7 +80,7 @@ def role(shop, dsn):
 # --- one table, one lock
 
 
-@each_driver("asyncpg", "django")
+@each_driver()
 def test_it_waits_for_our_own_store_takes_over_and_hands_back(driver, start, shop):
     own = partial(start, driver=DRIVERS["own-blocking"], standby=True)
     first = own()
@@ -127,7 +127,7 @@ def test_a_schema_of_any_name(driver, start, shop, dsn):
     shop.query('DROP SCHEMA "a %s :b ""c" CASCADE')
 
 
-@each_driver("asyncpg", of=ALCHEMY)
+@each_driver(ALCHEMY)
 def test_the_engines_pool_is_not_used_and_autocommit_does_not_apply(driver, start, shop, dsn):
     async def handle(event, db):
         await inserting(driver)(event, db)
@@ -159,10 +159,8 @@ def test_the_checkpoint_of_a_copied_store_is_taken_over_as_the_guide_says(driver
 # --- who is to blame
 
 
-@each_driver("asyncpg")
-@pytest.mark.parametrize(
-    "handler", ["lets it through", pytest.param("raises its own", marks=pytest.mark.long), "swallows it"]
-)
+@each_driver()
+@pytest.mark.parametrize("handler", ["lets it through", "raises its own", "swallows it"])
 def test_a_lost_connection_parks_nothing_and_the_lock_is_taken_again(driver, start, shop, handler):
     async def handle(event, db):
         locks.append(shop.query(LOCKS))
@@ -197,7 +195,7 @@ def test_a_restart_of_the_database_is_waited_for(driver, start, shop, postgres, 
     assert (shop.rows(), shop.parked(), PASSWORD in caplog.text) == ([0, 1], [], False)
 
 
-@each_driver("asyncpg", of=ALCHEMY)
+@each_driver(ALCHEMY)
 def test_a_widened_column_parks_nothing_but_data_that_can_never_fit_is_parked(driver, start, shop):
     from sqlalchemy import text  # noqa: PLC0415 - only this test needs it
 
@@ -219,7 +217,7 @@ def test_a_widened_column_parks_nothing_but_data_that_can_never_fit_is_parked(dr
     assert (len(shop.rows()), shop.parked()) == (22, [21])
 
 
-@each_driver("django")
+@each_driver()
 def test_an_oversized_key_is_parked_and_an_idle_transaction_that_was_ended_is_not(driver, start, shop):
     async def handle(event, db):
         calls.append(event.number)
@@ -266,7 +264,7 @@ async def commit_by_itself(driver, db):
     await driver.execute(db, "COMMIT")
 
 
-@each_driver("django")
+@each_driver()
 def test_a_timeout_counts_unless_the_handler_deals_with_it_in_a_savepoint(driver, start, shop):
     steps = [swallow_it, raise_another, let_it_through_a_savepoint]
     steps += [roll_back_to_a_savepoint, roll_back_and_give_up, commit_by_itself]
@@ -297,7 +295,7 @@ async def roll_back_and_go_on(driver, db):
     await driver.face.do(db.commit())
 
 
-@each_driver("asyncpg", of=LENDING)
+@each_driver(LENDING)
 @pytest.mark.parametrize("mistake", [swallow_an_error, roll_back_and_go_on])
 def test_a_transaction_that_cannot_commit_does_not_count_as_handled(driver, start, shop, mistake):
     async def handle(event, db):
@@ -311,7 +309,7 @@ def test_a_transaction_that_cannot_commit_does_not_count_as_handled(driver, star
     assert (shop.rows(), shop.query("SELECT * FROM trio_extreme_checkpoints")) == ([], [])
 
 
-@each_driver("asyncpg", of=ALCHEMY)
+@each_driver(ALCHEMY)
 def test_an_object_that_cannot_be_flushed_is_the_fault_of_its_own_event(driver, start, shop):
     from sqlalchemy import orm  # noqa: PLC0415 - only this test needs it
 
@@ -333,8 +331,30 @@ def test_an_object_that_cannot_be_flushed_is_the_fault_of_its_own_event(driver, 
     assert (calls, shop.rows(), shop.parked()) == ([0, 1, 2, 0, 1, 2, 3, 4], [0, 1, 3, 4], [2])
 
 
-@each_driver("own-blocking", of=["own-blocking"])
-def test_a_beat_leaves_the_errors_of_a_pipeline_to_its_handler(driver, start, shop, monkeypatch):
+@each_driver(ALCHEMY)
+def test_a_changed_object_that_cannot_be_flushed_is_the_fault_of_its_own_event(driver, start, shop):
+    from sqlalchemy import orm  # noqa: PLC0415 - only this test needs it
+
+    class Base(orm.DeclarativeBase):
+        pass
+
+    class Last(Base):
+        __tablename__ = "last"
+        id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
+        number: orm.Mapped[int]
+
+    async def handle(event, db):
+        (await driver.face.do(db.get(Last, 1))).number = event.number
+
+    shop.query("CREATE TABLE last (id int PRIMARY KEY, number int CHECK (number <> 2))")
+    shop.query("INSERT INTO last VALUES (1, -1)")
+    shop.append(5)
+    start(handle, on_error=PARK).until_at(4)
+    assert shop.parked() == [2]
+
+
+@each_driver(["own-blocking"])
+def test_a_heartbeat_leaves_the_errors_of_a_pipeline_to_its_handler(driver, start, shop, monkeypatch):
     def divide(connection):
         with connection.pipeline():
             connection.execute("SELECT pg_sleep(0.1)")
@@ -351,7 +371,7 @@ def test_a_beat_leaves_the_errors_of_a_pipeline_to_its_handler(driver, start, sh
     assert isinstance(replica.status.last_error, psycopg.errors.DivisionByZero)
 
 
-@each_driver("own-blocking", of=["own-blocking"])
+@each_driver(["own-blocking"])
 def test_a_thread_that_cannot_start_skips_nothing(driver, start, shop, monkeypatch):
     def refuse(*_):
         monkeypatch.setattr("trio.lowlevel.start_thread_soon", start_thread_soon)
@@ -392,8 +412,8 @@ def test_a_slow_handler_keeps_its_session(driver, start, shop, caplog):
     assert (shop.rows(), caplog.text) == ([0], "")
 
 
-@each_driver("own-aio")
-@pytest.mark.parametrize("limit", ["role", pytest.param("pool", marks=pytest.mark.long)])
+@each_driver()
+@pytest.mark.parametrize("limit", ["role", "pool"])
 def test_a_slow_statement_completes_while_logins_are_refused(driver, start, shop, role, pgbouncer, *, limit, caplog):
     async def slow(event, db):
         await driver.execute(db, f"SELECT pg_sleep({2 if limit == 'role' else 5})")
@@ -407,7 +427,7 @@ def test_a_slow_statement_completes_while_logins_are_refused(driver, start, shop
     assert (shop.rows(), caplog.text) == ([0], "")
 
 
-@each_driver("own-aio", of=["own-aio", "asyncpg", "async-psycopg"])
+@each_driver(["own-aio", "asyncpg", "async-psycopg"])
 def test_a_replica_whose_loop_is_stuck_loses_the_name_and_comes_back(driver, start, shop):
     stuck = start(timeout=1.5, standby=True, on_error=PARK)
     stuck.until_in(LIVE)
@@ -442,7 +462,7 @@ def test_a_frozen_database_is_noticed_even_in_a_handlers_statement(driver, start
     assert (shop.rows(), shop.parked()) == ([0], [])
 
 
-@each_driver(of=["own-aio", "asyncpg", "async-psycopg"])
+@each_driver(["own-aio", "asyncpg", "async-psycopg"])
 def test_cancelling_ends_a_long_statement_and_the_session(driver, start, shop):
     async def handle(event, db):
         await inserting(driver)(event, db)
@@ -456,7 +476,7 @@ def test_cancelling_ends_a_long_statement_and_the_session(driver, start, shop):
     assert (shop.rows(), replica.error) == ([], None)
 
 
-@each_driver("own-blocking", "django")
+@each_driver()
 def test_a_login_that_has_begun_does_not_outlast_its_listener(driver, start, postgres, monkeypatch):
     # A busy machine may need more than the usual second.
     monkeypatch.setattr("trio_extreme.checkpoints.drivers.CANCEL_TIME", 30)
@@ -471,7 +491,7 @@ def test_a_login_that_has_begun_does_not_outlast_its_listener(driver, start, pos
     assert (left, replica.error) == (set(), None)
 
 
-@each_driver("own-aio")
+@each_driver()
 def test_a_login_that_hangs_does_not_hold_up_cancelling_and_is_closed_later(driver, start, postgres):
     postgres.freeze()
     replica = start(timeout=1000)
@@ -485,7 +505,7 @@ def test_a_login_that_hangs_does_not_hold_up_cancelling_and_is_closed_later(driv
 # --- addresses
 
 
-@each_driver("own-aio")
+@each_driver()
 def test_a_rotated_password_is_asked_for_at_the_next_login(driver, start, shop, role, caplog):
     def address():
         if isinstance(answers[-1], Exception):
@@ -507,7 +527,7 @@ def test_a_rotated_password_is_asked_for_at_the_next_login(driver, start, shop, 
     assert not [secret for secret in (":first@", ":second@") if secret in caplog.text + shown]
 
 
-@each_driver("own-aio", of=["own-aio"])
+@each_driver(["own-aio"])
 def test_an_async_function_for_the_address_runs_on_the_callers_loop(driver, start, shop, dsn):
     async def address():
         loops.append(asyncio.get_running_loop())
@@ -547,7 +567,7 @@ def test_a_pool_in_session_mode_works(driver, start, shop, pgbouncer):
     wait_until(lambda: not shop.query(LOCKS))
 
 
-@each_driver("django", of=LENDING)
+@each_driver(LENDING)
 def test_the_wrong_face_is_refused(driver, start, dsn):
     other = DRIVERS["own-blocking" if driver.face is AIO else "own-aio"]
     error = start(store=driver.store(dsn), driver=other, on_error=Skip()).until_failed()
@@ -566,7 +586,7 @@ def tool(dsn, tmp_path):
     return run
 
 
-@each_driver("own-blocking")
+@each_driver()
 def test_a_restore_under_a_running_listener_counts_nothing_twice(driver, start, shop, tool):
     replica = start(on_error=PARK, standby=True)
     shop.append(3)
@@ -585,7 +605,7 @@ def test_a_restore_under_a_running_listener_counts_nothing_twice(driver, start, 
     assert (shop.rows(), shop.parked()) == (list(range(5)), [])
 
 
-@each_driver("own-aio")
+@each_driver()
 def test_a_table_that_is_dropped_or_replaced_by_an_empty_one_is_no_rebuild(driver, start, shop, caplog):
     replica = start()
     shop.append(2)
@@ -602,7 +622,7 @@ def test_a_table_that_is_dropped_or_replaced_by_an_empty_one_is_no_rebuild(drive
     assert shop.rows() == [0, 1, 2]
 
 
-@each_driver("django")
+@each_driver()
 def test_a_table_that_a_running_restore_has_dropped_parks_nothing(driver, start, shop, dsn):
     replica = start(on_error=PARK)
     replica.until_in(LIVE)
@@ -615,7 +635,7 @@ def test_a_table_that_a_running_restore_has_dropped_parks_nothing(driver, start,
     assert (shop.rows(), shop.parked()) == ([0], [])
 
 
-@each_driver("own-blocking")
+@each_driver()
 def test_a_deleted_row_starts_again_with_a_warning(driver, start, shop, caplog):
     replica = start()
     shop.append(2)

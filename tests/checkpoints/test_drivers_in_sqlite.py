@@ -8,9 +8,9 @@ from dataclasses import dataclass
 
 import pytest
 
+from tests.checkpoints.drivers import Alchemy, Django, inserting, replicas
+from tests.checkpoints.models import SETUP, SqliteModel
 from tests.faces.using import AIO, BLOCKING
-from tests.listeners.drivers import Alchemy, Django, inserting, replicas
-from tests.listeners.models import SETUP, SqliteModel
 from tests.support.helpers import new_events
 from trio_extreme import InvalidArgument, ListenerState, NewEvent, Park, Stop, blocking
 from trio_extreme.checkpoints.django import DjangoCheckpoints
@@ -23,7 +23,7 @@ SYNC = Alchemy(BLOCKING, "pysqlite")
 
 
 @pytest.fixture(
-    params=[Alchemy(AIO, "aiosqlite"), pytest.param(SYNC, marks=pytest.mark.long), Django()],
+    params=[Alchemy(AIO, "aiosqlite"), SYNC, Django()],
     ids=["aiosqlite", "pysqlite", "django"],
 )
 def driver(request):

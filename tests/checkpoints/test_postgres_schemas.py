@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.listeners.models import SETUP, PostgresModel, blocks_of
+from tests.checkpoints.models import SETUP, PostgresModel, blocks_of
 from tests.sessions.steps import TCP
 from tests.support.helpers import new_events
 from tests.support.listening import listen, running

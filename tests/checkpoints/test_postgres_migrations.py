@@ -7,7 +7,7 @@ import psycopg
 import pytest
 import trio
 
-from tests.listeners.models import PostgresModel, until
+from tests.checkpoints.models import PostgresModel, until
 from tests.sessions.steps import TCP
 from tests.support.helpers import new_events
 from tests.support.listening import listen, running

@@ -8,7 +8,7 @@ import trio
 from psycopg.adapt import Dumper
 from psycopg.rows import dict_row
 
-from tests.listeners.models import PostgresModel
+from tests.checkpoints.models import PostgresModel
 from tests.support.helpers import new_events
 from tests.support.listening import listen, running
 from trio_extreme import Skip, open_connection

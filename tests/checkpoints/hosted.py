@@ -4,7 +4,7 @@ import subprocess
 
 import trio
 
-from tests.listeners.models import until
+from tests.checkpoints.models import until
 from tests.support.postgres import PASSWORD, TIMEOUT, find_programs, query
 
 in_thread = trio.to_thread.run_sync

@@ -13,7 +13,7 @@ import trio
 from psycopg.conninfo import make_conninfo
 
 from benchmarks.postgres import ALONE, MANY, SHARED, compare
-from tests.listeners.models import ROOT, AlchemyModel, PostgresModel, until
+from tests.checkpoints.models import ROOT, AlchemyModel, PostgresModel, until
 from tests.sessions.steps import TCP
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running

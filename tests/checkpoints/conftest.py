@@ -1,0 +1,2 @@
+from tests.listeners.conftest import path, seen, version  # noqa: F401 - fixtures
+from tests.support.postgres import dsn, pgbouncer, postgres  # noqa: F401 - one server for all tests of this folder
