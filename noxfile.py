@@ -33,8 +33,8 @@ CHECKPOINT_RULES = [910, 911]
 INTERNAL = re.compile(
     r"^(tests|benchmarks|examples)/|/(cli|browsing|faces|grpc)/|/copying/(?!copier)|/checkpoint_kit"
     r"|/engine/isolation|/net/names"
-    r"|/listeners/(control|follower|lag|parking|reaching|source|transactions|group|partitions/)"
-    r"|/checkpoints/(sql\.|callers|driver|loans|postgres_(store|watch)|\w+_(connection|session))"
+    r"|/listeners/(control|error_handling|\w*runner|lag|parking|source|transactions|group|partitions/)"
+    r"|/checkpoints/(sql|drivers)/"
     r"|/aggregates/(appending|conflicts|loading|outages|turns)|/client/probing"
     r"|/admin/(?!admin\.)|/embedded/(projections/own/|web/projection_pages)|/engine/pipeline|/reading/errand"
 )

@@ -15,7 +15,7 @@ from types import ModuleType
 from typing import Any
 
 from trio_extreme.aggregates.commands import Decision
-from trio_extreme.checkpoints.postgres import PostgresCheckpoints
+from trio_extreme.checkpoints.sql.driver_store import DriverStore
 from trio_extreme.errors import Unsupported
 from trio_extreme.listeners.handlers import Handlers, ignore
 from trio_extreme.listeners.status import ListenerStatus
@@ -57,6 +57,8 @@ _MOVED = {
     "listeners.sqlite_checkpoints": ["checkpoints.sqlite"],
     "model.admin": ["admin.details"],
     "operations.persistent": [],
+    # Up to 0.4.0. Since then, the pickle of a store names no internal class.
+    **{f"checkpoints.{name}": [] for name in ("django_connection", "postgres_connection", "postgres_tables")},
 }
 """Each former module, with those that have its names today."""
 
@@ -77,7 +79,7 @@ class _Remains:
 
 _GONE: dict[str, object] = {
     **dict.fromkeys(("Database", "FileLock", "Lease", "Node", "Nodes", "Routes", "Sender"), _Remains),
-    **dict.fromkeys(("Settlements", "UnsentAcks"), _Remains),
+    **dict.fromkeys(("Memory", "Settlements", "Table", "UnsentAcks"), _Remains),
     "_ignore": ignore,
     "_pass_over": ignore,
 }
@@ -144,14 +146,16 @@ def _upgrade_sqlite(store: Any, state: dict[str, Any]) -> None:
         store.__init__(state["_path"], setup=state["_setup"], run_sync=state["_run_sync"])
 
 
-def _upgrade_postgres(store: PostgresCheckpoints, state: dict[str, Any]) -> None:
-    if isinstance(state["_database"], _Remains):
-        from psycopg.conninfo import make_conninfo  # noqa: PLC0415 - psycopg is optional
-
+def _upgrade_driver_store(store: Any, state: dict[str, Any], set_state: Any = DriverStore.__setstate__) -> None:
+    if "_database" in state:
         database = state["_database"].state
-        dsn = make_conninfo(**database["_parameters"])
-        PostgresCheckpoints.__init__(store, dsn, setup=state["_setup"], timeout=database["timeout"])
-    vars(store).setdefault("_memories", {})
+        address = database.get("alias") or database.get("_get_dsn")
+        if address is None:
+            from psycopg.conninfo import make_conninfo  # noqa: PLC0415 - psycopg is optional
+
+            address = make_conninfo(**database["_parameters"])
+        state = {"_address": address, "_schema": state.get("_schema"), "_timeout": database["timeout"]}
+    set_state(store, state)
 
 
 def _upgrade_handlers(handlers: Handlers, state: dict[str, Any]) -> None:
@@ -166,7 +170,7 @@ def _upgrade_handlers(handlers: Handlers, state: dict[str, Any]) -> None:
 
 _UPGRADES: dict[Any, Callable[[Any, dict[str, Any]], None]] = {
     Handlers: _upgrade_handlers,
-    PostgresCheckpoints: _upgrade_postgres,
+    DriverStore: _upgrade_driver_store,
 }
 
 _UPGRADES_OF_MOVED = {"Admin": _upgrade_admin, "FileCheckpoints": _upgrade_file, "SqliteCheckpoints": _upgrade_sqlite}

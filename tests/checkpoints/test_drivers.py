@@ -48,7 +48,7 @@ class Shop:
 
 @pytest.fixture
 def settings(monkeypatch):
-    monkeypatch.setattr("trio_extreme.listeners.follower._DATABASE_DELAY", 0.05)
+    monkeypatch.setattr("trio_extreme.listeners.runner.DATABASE_DELAY", 0.05)
     monkeypatch.setattr("trio_extreme.listeners.transactions._WATCH_INTERVAL", 0.1)
     with serve_event_store(version="4.1.1") as serving:
         yield serving.settings
@@ -364,7 +364,7 @@ def test_a_heartbeat_leaves_the_errors_of_a_pipeline_to_its_handler(driver, star
     async def handle(event, db):
         db.run(divide)
 
-    monkeypatch.setattr("trio_extreme.checkpoints.postgres_watch._BEATS_PER_TIMEOUT", 100)
+    monkeypatch.setattr("trio_extreme.checkpoints.sql.postgres.heartbeat._HEARTBEATS_PER_TIMEOUT", 100)
     replica = start(handle, on_error=PARK)
     shop.append(1)
     replica.until(lambda: shop.parked() == [0])
@@ -479,7 +479,7 @@ def test_cancelling_ends_a_long_statement_and_the_session(driver, start, shop):
 @each_driver()
 def test_a_login_that_has_begun_does_not_outlast_its_listener(driver, start, postgres, monkeypatch):
     # A busy machine may need more than the usual second.
-    monkeypatch.setattr("trio_extreme.checkpoints.drivers.CANCEL_TIME", 30)
+    monkeypatch.setattr("trio_extreme.checkpoints.drivers.base.CANCEL_TIME", 30)
     postgres.freeze()
     replica = start()
     replica.until(lambda: sockets_to(postgres.port))

@@ -9,11 +9,11 @@ import trio
 from tests.listeners.partitioned import INSERT, ORDERS, SETUP
 from tests.listeners.replica import HALTS
 from trio_extreme import ALL, Handlers, Listener, PostgresCheckpoints, Settings, Skip, open_connection
-from trio_extreme.checkpoints import postgres_session
+from trio_extreme.checkpoints.sql.statements import BY_DIALECT, POSTGRES
 from trio_extreme.listeners.partitions import replica
 from trio_extreme.listeners.partitions.feeds import Feeds
 from trio_extreme.listeners.partitions.locks import Locks
-from trio_extreme.listeners.partitions.sharing import plan
+from trio_extreme.listeners.partitions.rebalancing import plan
 
 
 def plant_shared_locks():
@@ -40,7 +40,8 @@ def plant_shared_locks():
 def plant_two_owners():
     """The same, and a transaction moves a row from any text."""
     plant_shared_locks()
-    postgres_session._UPDATE = postgres_session._UPDATE.replace("AND checkpoint = %s", "AND checkpoint || %s <> ''")
+    blind = POSTGRES.compare_and_swap.replace("AND checkpoint = %s", "AND checkpoint || %s <> ''")
+    BY_DIALECT["postgresql"] = POSTGRES._replace(compare_and_swap=blind)
 
 
 def plant_passed_event():

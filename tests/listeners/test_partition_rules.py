@@ -22,10 +22,10 @@ from trio_extreme import (
     PostgresCheckpoints,
     SqliteCheckpoints,
 )
-from trio_extreme.listeners.partitions.changes import Levelling
 from trio_extreme.listeners.partitions.feeds import Feeds
-from trio_extreme.listeners.partitions.layouts import SINGLE, Layout, hash_of, level_rows, parse_rows, stream_of
-from trio_extreme.listeners.partitions.sharing import Census, Plan, plan
+from trio_extreme.listeners.partitions.layout_changes import Alignment
+from trio_extreme.listeners.partitions.layouts import SINGLE, Layout, aligned_rows, hash_of, parse_rows, stream_of
+from trio_extreme.listeners.partitions.rebalancing import Census, Plan, plan
 from trio_extreme.listeners.source import Source
 from trio_extreme.listeners.stalls import Waits
 
@@ -55,8 +55,8 @@ def test_other_keys_are_refused_without_their_value(key):
 def test_the_rows_are_stored_data_and_never_change():
     rows = {0: "format 3, 2 partitions by key v2: 41@people", 1: "format 3, 2 partitions by key v2: -1@people"}
     assert parse_rows(rows, "people", "it") == (Layout(2, "v2"), ("41@people", "-1@people"), (41, -1))
-    assert level_rows(Layout(2, "v2"), "41@people") == {0: rows[0], 1: rows[0]}
-    assert level_rows(Layout.of(1, "v2"), "41@people") == {0: "41@people"}
+    assert aligned_rows(Layout(2, "v2"), "41@people") == {0: rows[0], 1: rows[0]}
+    assert aligned_rows(Layout.of(1, "v2"), "41@people") == {0: "41@people"}
     assert parse_rows({}, "people", "it") is None
 
 
@@ -72,7 +72,7 @@ def test_the_rows_are_stored_data_and_never_change():
     ],
 )
 def test_rows_that_do_not_form_one_layout_are_refused(change, problem):
-    rows = {number: text for number, text in (level_rows(FOUR, "1@people") | change).items() if text}
+    rows = {number: text for number, text in (aligned_rows(FOUR, "1@people") | change).items() if text}
     with pytest.raises(CheckpointError, match=problem):
         parse_rows(rows, "people", "it")
 
@@ -120,7 +120,7 @@ def test_nobody_has_a_share_during_a_halt():
 
 
 def test_levelling_waits_for_a_partition_that_moves_and_ever_longer_for_one_that_stands_still():
-    levelling = Levelling()
+    levelling = Alignment()
     steps = [(5, 100), (5, 102), (6, 103), (6, 105), (6, 106), (6, 200), (7, 201), (7, 205), (7, 206)]
     waits = [levelling.should_wait(slowest, now) for slowest, now in steps]
     assert waits == [True, True, True, True, False, False, True, True, False]

@@ -512,7 +512,7 @@ async def test_it_waits_for_a_database_that_restarts(shop, postgres):
 async def test_events_that_arrive_while_a_partition_is_released_are_not_skipped(shop, monkeypatch):
     def leave_and_put(queue, part):
         monkeypatch.setattr(feeds.Queue, "put", put)
-        listener._partitioned._view.workers[queue.number].leave()
+        listener._runner._view.workers[queue.number].leave()
         put(queue, part)
 
     listener, put = shop.listener(), feeds.Queue.put

@@ -49,7 +49,13 @@ PURE_MODULES = {
         "aggregates.metadata",
         "aggregates.ids",
     ),
-    *("checkpoints.texts", "client.properties", "client.validation"),
+    *(
+        "checkpoints.texts",
+        "checkpoints.sql.errors",
+        "checkpoints.sql.statements",
+        "client.properties",
+        "client.validation",
+    ),
     *("engine.append_lookup", "engine.gossip", "engine.page_sizes", "grpc.gossip", "tcp.gossip"),
     *("reading.catch_up_position", "reading.deliveries", "reading.group_events", "reading.unsent_acks"),
 }

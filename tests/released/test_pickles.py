@@ -4,6 +4,7 @@ import base64
 import gzip
 import json
 import pickle
+import re
 import subprocess
 import sys
 from dataclasses import fields, is_dataclass
@@ -14,7 +15,7 @@ import trio
 
 from tests.released.pickles import PICKLES, build, content, options, public_classes
 from tests.released.programs import COMMITS
-from trio_extreme import END, STOP, Admin, Event, Handlers
+from trio_extreme import END, STOP, Admin, Event, Handlers, PostgresCheckpoints
 from trio_extreme.testing import recorded
 
 each_release = pytest.mark.parametrize("commit", COMMITS)
@@ -93,3 +94,11 @@ def test_a_program_that_has_imported_nothing_loads_them():
         subprocess.run([sys.executable, "-c", program], input=data, capture_output=True, check=True).stdout.strip()
         == b"Position"
     )
+
+
+def test_the_pickle_of_a_store_names_no_internal_class():
+    store = PostgresCheckpoints("dbname=shop", schema="blue", setup="SELECT 1", timeout=3)
+    data = pickle.dumps(store)
+    assert re.findall(rb"trio_extreme[\w.]*", data) == [b"trio_extreme.checkpoints.postgres"]
+    loaded = pickle.loads(data)  # noqa: S301 - our own bytes
+    assert (repr(loaded), missing_attributes(loaded, store), pickle.dumps(loaded)) == (repr(store), [], data)

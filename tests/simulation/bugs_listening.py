@@ -9,9 +9,9 @@ from unittest.mock import patch
 from trio_extreme.checkpoints.sqlite import _SqliteSession
 from trio_extreme.listeners.concurrency import ConcurrentDelivery
 from trio_extreme.listeners.delivery import Delivery
-from trio_extreme.listeners.failures import Outage, Retries
-from trio_extreme.listeners.follower import Follower
+from trio_extreme.listeners.plain_runner import PlainRunner
 from trio_extreme.listeners.progress import STORING
+from trio_extreme.listeners.retry_logging import Outage, Retries
 from trio_extreme.listeners.stalls import Waits
 from trio_extreme.model.notices import CaughtUp
 
@@ -23,7 +23,7 @@ def stored_before_it_was_handled():
         for event in events:
             self._progress.advance(event.checkpoint)
             await self._progress.store()
-            if self._brake.pulled or not await self._runner.handle(event):
+            if self._stop_signal.is_set or not await self.handler.handle(event):
                 return
             await self._let_others_run()
 
@@ -80,14 +80,14 @@ def only_a_few_events_taken_ahead():
 
 def new_events_wait_for_stored_ones():
     """The listener takes no new event before it has handled all stored ones."""
-    receive = Follower._receive
+    receive = PlainRunner._receive
 
     async def receive_and_wait(self, items):
         await receive(self, items)
         while isinstance(items[0], CaughtUp) and not self.delivery.is_past_mark:
             await self.delivery._changed.park()
 
-    return patch.object(Follower, "_receive", receive_and_wait)
+    return patch.object(PlainRunner, "_receive", receive_and_wait)
 
 
 def idleness_counts_as_waiting():

@@ -29,6 +29,7 @@ from trio_extreme.errors import (
     TrioExtremeError,
     refuse,
 )
+from trio_extreme.model.backoff import backoff
 from trio_extreme.model.values import Credentials
 from trio_extreme.net.waits import waiting_for
 from trio_extreme.operations.base import UNAVAILABLE
@@ -69,8 +70,7 @@ class Deployment:
             await self._poll_until(trio.current_time() + self._watch)
 
     async def _poll_until(self, end: float) -> None:
-        pause = _FIRST_POLL
-        while True:
+        for pause in backoff(_FIRST_POLL, _LONGEST_POLL):
             # The change is made, and these errors would say that it is not.
             with suppress(ConnectFailed, *UNAVAILABLE):
                 details = await self._sender.send(projections.look_up(self._name), self._credentials, wait_until=end)
@@ -80,7 +80,6 @@ class Deployment:
             if trio.current_time() >= end:
                 return
             await trio.sleep_until(min(end, trio.current_time() + pause))
-            pause = min(2 * pause, _LONGEST_POLL)
 
     async def ensure(self, query: str, *, emit: bool, track: bool | None, reset: bool) -> Outcome:
         """Create or update the projection unless it is as wanted."""

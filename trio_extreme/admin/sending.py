@@ -34,6 +34,7 @@ from trio_extreme.errors import (
     ReadOnly,
     TrioExtremeError,
 )
+from trio_extreme.model.backoff import backoff
 from trio_extreme.model.settings import Settings, spelling_of
 from trio_extreme.model.values import Credentials
 from trio_extreme.net.transport import Connect
@@ -88,7 +89,6 @@ class Sender:
         self.check(operation)
         call = Call(operation.request.action, self._connect)
         refusal: TrioExtremeError | None = None
-        delay = _FIRST_DELAY
 
         def describe() -> Wait:
             return Wait(call, f"an answer from {call.address or self.address}: {refusal or call.action}")
@@ -96,7 +96,7 @@ class Sender:
         with trio.move_on_after(settings.operation_timeout) as scope, describing_waits(describe):
             self._calls.add(scope)
             try:
-                while True:
+                for delay in backoff(_FIRST_DELAY, _LONGEST_DELAY):
                     try:
                         return await self._attempt(call, operation, credentials)
                     except TrioExtremeError as error:
@@ -108,7 +108,6 @@ class Sender:
                     call.temporary.clear()
                     call.failing_since = inf
                     await trio.sleep(delay)
-                    delay = min(2 * delay, _LONGEST_DELAY)
             finally:
                 self._calls.remove(scope)
         if refusal is not None and not (self._is_closed or call.may_have_changed):

@@ -37,8 +37,8 @@ from trio_extreme.client import validation
 from trio_extreme.client.atomic import check_names
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import InvalidArgument, WrongExpectedVersion, refuse
-from trio_extreme.model.body_checks import is_body
 from trio_extreme.model.events import Event, RecordedEvent
+from trio_extreme.model.typed.body_checks import is_body
 from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS, WriteResult, check_expected, check_integer
 from trio_extreme.operations.base import NO_ANSWER
 

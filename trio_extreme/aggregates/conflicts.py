@@ -28,6 +28,7 @@ from trio_extreme.errors import (
     TooManyConflicts,
     TrioExtremeError,
 )
+from trio_extreme.model.backoff import backoff
 
 ATTEMPTS = 20
 FIRST_PAUSE, LONGEST_PAUSE = 0.01, 0.5
@@ -42,6 +43,7 @@ class Conflicts:
         self._turn = turn
         self._histories = {history.stream: history for history in histories}
         self._count = 0
+        self._pauses = backoff(FIRST_PAUSE, LONGEST_PAUSE)
         #: That of the last conflict.
         self.doubt: OutcomeUnknown | None = None
         # The seconds that it may still wait for a node that lags.
@@ -55,7 +57,7 @@ class Conflicts:
             raise conflict.doubt or TooManyConflicts(conflict.stream, ATTEMPTS)
         for history in self._histories.values():
             history.is_contended = True
-        await trio.sleep(uniform(0, min(LONGEST_PAUSE, FIRST_PAUSE * 2 ** (self._count - 1))))  # noqa: S311 - no secret
+        await trio.sleep(uniform(0, next(self._pauses)))  # noqa: S311 - no secret
         with self.keeping_doubt():
             await self._reach(conflict)
             for history in self._histories.values():
@@ -83,7 +85,7 @@ class Conflicts:
 
     async def _reach(self, conflict: Conflict) -> None:
         """Read the stream of a conflict until it shows the leader's events."""
-        history, pause = self._histories[conflict.stream], FIRST_PAUSE
+        history, pauses = self._histories[conflict.stream], backoff(FIRST_PAUSE, LONGEST_PAUSE)
         self._turn.begin(Step.READ)
         await catch_up(self._conn, history)
         self._turn.begin(Step.LAG)
@@ -91,8 +93,7 @@ class Conflicts:
         while conflict.is_ahead_of(history.number):
             if trio.current_time() >= deadline:
                 raise self._lag_error(history, conflict.actual)
-            await trio.sleep_until(min(trio.current_time() + pause, deadline))
-            pause = min(2 * pause, LONGEST_PAUSE)
+            await trio.sleep_until(min(trio.current_time() + next(pauses), deadline))
             await catch_up(self._conn, history)
             # A refusal also counts events that are not committed yet, and an election can drop those.
             if conflict.is_ahead_of(history.number) and await self._is_current(history):

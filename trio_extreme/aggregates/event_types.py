@@ -7,10 +7,10 @@ from typing import Any, Generic, TypeVar
 from uuid import UUID
 
 from trio_extreme.errors import InvalidArgument, UnknownEventType, refuse
-from trio_extreme.model.bodies import converter, from_json, json_in, why_unreadable
-from trio_extreme.model.decimals import change_json
 from trio_extreme.model.events import NewEvent, RecordedEvent
-from trio_extreme.model.unreadable import raise_unreadable
+from trio_extreme.model.typed.bodies import converter, from_json, json_in, why_unreadable
+from trio_extreme.model.typed.decimals import change_json
+from trio_extreme.model.typed.unreadable import raise_unreadable
 
 E = TypeVar("E")
 

@@ -56,16 +56,11 @@ class Checkpoints(ABC):
 
         Unless a store overrides this, it knows only the listeners that use this very object.
         """
-        claim = (self._identity, name)
-        if claim in _held:
-            msg = f"checkpoint {name!r} of {self}: another listener runs with it; give each a name= of its own"
-            raise CheckpointError(msg)
-        _held.add(claim)
-        try:
-            await trio.lowlevel.checkpoint()
+        async with self._stand_by(name) as try_hold:
+            if not await try_hold():
+                msg = f"checkpoint {name!r} of {self}: another listener runs with it; give each a name= of its own"
+                raise CheckpointError(msg)
             yield
-        finally:
-            _held.discard(claim)
 
     def stand_by(self, name: str) -> AbstractAsyncContextManager[Callable[[], Awaitable[bool]]]:
         """Return the context manager that a listener with `standby=True` uses instead of `hold`.

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from trio_extreme.checkpoints.loans import Loan
-from trio_extreme.checkpoints.postgres_store import PostgresStore, check_options
-from trio_extreme.model.extras import is_installed
+from trio_extreme.checkpoints.drivers.framework import FrameworkTransaction
+from trio_extreme.checkpoints.sql.driver_store import DriverStore
 
 __all__ = ["DjangoCheckpoints"]
 
 
-class DjangoCheckpoints(PostgresStore[Any]):
+class DjangoCheckpoints(DriverStore[Any]):
     """A store for the handlers of a `blocking.Listener` that write through Django. Each event counts exactly once.
 
     The handler is `handle(event, db)`, and runs in `transaction.atomic(using)`. Models find that transaction by
@@ -23,14 +22,9 @@ class DjangoCheckpoints(PostgresStore[Any]):
     other databases there is no lock.
     """
 
-    _transaction_class = Loan
+    _transaction_class = FrameworkTransaction
+    _driver = "django"
+    _if_missing = "DjangoCheckpoints needs the package Django: pip install django"
 
     def __init__(self, using: str = "default", *, schema: str | None = None, timeout: float = 10.0) -> None:
-        try:
-            from trio_extreme.checkpoints.django_connection import Database  # noqa: PLC0415 - it is optional
-        except ImportError as error:
-            if is_installed("django"):
-                raise
-            raise ImportError("DjangoCheckpoints needs the package Django: pip install django") from error
-        check_options(schema, timeout)
-        super().__init__(Database(using, timeout), schema)
+        super().__init__(using, schema, timeout)

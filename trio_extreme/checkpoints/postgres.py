@@ -6,12 +6,9 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from operator import attrgetter, methodcaller
 from typing import Any
 
-from trio_extreme.checkpoints.drivers import Connection
-from trio_extreme.checkpoints.postgres_session import PostgresSession
-from trio_extreme.checkpoints.postgres_store import PostgresStore, check_options
-from trio_extreme.checkpoints.postgres_tables import Memory
-from trio_extreme.checkpoints.sql import SqlTransaction, Statement, check_statement
-from trio_extreme.model.extras import is_installed
+from trio_extreme.checkpoints.sql.driver_session import DriverSession
+from trio_extreme.checkpoints.sql.driver_store import DriverStore
+from trio_extreme.checkpoints.sql.session import SqlTransaction, Statement, check_statement
 
 _COUNT, _ROWS = attrgetter("rowcount"), methodcaller("fetchall")
 
@@ -49,7 +46,7 @@ def _execute_many(connection: Any, sql: str, rows: list[Any]) -> int:
         return int(cursor.rowcount) if rows else 0
 
 
-class PostgresCheckpoints(PostgresStore[PostgresTransaction]):
+class PostgresCheckpoints(DriverStore[PostgresTransaction]):
     """A store in PostgreSQL 14 or later, for handlers that write to the same database: `handle(event, db)`.
 
     Each event counts exactly once in this database. It needs the extra `postgres`.
@@ -69,6 +66,8 @@ class PostgresCheckpoints(PostgresStore[PostgresTransaction]):
     """
 
     _transaction_class = PostgresTransaction
+    _driver = "psycopg"
+    _if_missing = "PostgresCheckpoints needs the package psycopg: pip install 'trio-extreme[postgres]'"
 
     def __init__(
         self,
@@ -78,22 +77,10 @@ class PostgresCheckpoints(PostgresStore[PostgresTransaction]):
         schema: str | None = None,
         timeout: float = 10.0,
     ) -> None:
-        try:
-            from trio_extreme.checkpoints.postgres_connection import Database  # noqa: PLC0415 - psycopg is optional
-        except ImportError as error:
-            if is_installed("psycopg"):
-                raise
-            msg = "PostgresCheckpoints needs the package psycopg: pip install 'trio-extreme[postgres]'"
-            raise ImportError(msg) from error
-        check_options(schema, timeout)
-        super().__init__(Database(dsn, timeout), schema)
+        super().__init__(dsn, schema, timeout)
         self._setup = setup
 
-    def _new_session(
-        self, name: str, connection: Connection, memory: Memory, *, is_concurrent: bool
-    ) -> PostgresSession:
-        from trio_extreme.checkpoints.psycopg_session import PsycopgSession  # noqa: PLC0415 - psycopg is optional
+    def _session_class(self) -> type[DriverSession]:
+        from trio_extreme.checkpoints.sql.postgres.psycopg_session import PsycopgSession  # noqa: PLC0415 - optional
 
-        session = PsycopgSession(name, self, connection, memory, is_concurrent=is_concurrent)
-        session.setup = self._setup
-        return session
+        return PsycopgSession

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from trio_extreme.checkpoints.loans import Loan
-from trio_extreme.checkpoints.postgres_store import PostgresStore, check_options
-from trio_extreme.model.extras import is_installed
+from trio_extreme.checkpoints.drivers.framework import FrameworkTransaction
+from trio_extreme.checkpoints.sql.driver_store import DriverStore
 
 if TYPE_CHECKING:
     from sqlalchemy import Engine
@@ -15,7 +14,7 @@ if TYPE_CHECKING:
 __all__ = ["SqlAlchemyCheckpoints"]
 
 
-class SqlAlchemyCheckpoints(PostgresStore[Any]):
+class SqlAlchemyCheckpoints(DriverStore[Any]):
     """A store for handlers that write through SQLAlchemy 2: `handle(event, db)`. Each event counts exactly once.
 
     With an `AsyncEngine` and an `aio.Listener`, `db` is an `AsyncSession`. With an `Engine` and a `blocking.Listener`,
@@ -27,14 +26,9 @@ class SqlAlchemyCheckpoints(PostgresStore[Any]):
     connection of the pool.
     """
 
-    _transaction_class = Loan
+    _transaction_class = FrameworkTransaction
+    _driver = "sqlalchemy"
+    _if_missing = "SqlAlchemyCheckpoints needs the package SQLAlchemy: pip install sqlalchemy"
 
     def __init__(self, engine: Engine | AsyncEngine, *, schema: str | None = None, timeout: float = 10.0) -> None:
-        try:
-            from trio_extreme.checkpoints.sqlalchemy_connection import Database  # noqa: PLC0415 - it is optional
-        except ImportError as error:
-            if is_installed("sqlalchemy"):
-                raise
-            raise ImportError("SqlAlchemyCheckpoints needs the package SQLAlchemy: pip install sqlalchemy") from error
-        check_options(schema, timeout)
-        super().__init__(Database(engine, timeout), schema)
+        super().__init__(engine, schema, timeout)

@@ -13,29 +13,16 @@ from typing import Any, TypeVar, TypeVarTuple
 import trio
 
 from trio_extreme.checkpoints.file_lock import FileLock
-from trio_extreme.checkpoints.sql import (
-    CLEANUP_TIME,
-    COLUMNS,
-    OWN_TRANSACTION,
-    TABLE_NAME,
-    Move,
-    Session,
-    SqlCheckpoints,
-    SqlTransaction,
-    State,
-)
+from trio_extreme.checkpoints.sql.errors import Cause, classify, sqlite_code_of
+from trio_extreme.checkpoints.sql.session import CLEANUP_TIME, OWN_TRANSACTION, Move, Session, SqlTransaction, State
+from trio_extreme.checkpoints.sql.statements import SQLITE, Result
+from trio_extreme.checkpoints.sql.store import SqlCheckpoints
 from trio_extreme.checkpoints.threads import RunSync, run_blocking
 from trio_extreme.checkpoints.transactional import RollBack
 from trio_extreme.errors import CheckpointError, InvalidArgument
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
-
-_CREATE = f"CREATE TABLE IF NOT EXISTS {TABLE_NAME} {COLUMNS}"
-_LOAD = "SELECT checkpoint FROM trio_extreme_checkpoints WHERE name = ?"
-_INSERT = "INSERT OR IGNORE INTO trio_extreme_checkpoints (checkpoint, name) VALUES (?, ?)"
-_UPDATE = "UPDATE trio_extreme_checkpoints SET checkpoint = ? WHERE name = ? AND checkpoint = ?"
-_REPLACE = "INSERT OR REPLACE INTO trio_extreme_checkpoints (checkpoint, name) VALUES (?, ?)"
 
 # The comments make these texts unique. Python caches prepared statements by their text, and SQLite asks `_authorize`
 # only while it prepares one: a handler's own COMMIT would get through if it had the text of ours.
@@ -46,15 +33,6 @@ _ROLLBACK = "ROLLBACK /* of the listener */"
 _RETRY_DELAY = 0.02
 _LOCK_TIMEOUT = 60.0
 """Seconds for which another writer may keep the database locked."""
-
-FAILURES_OF_FILE = {
-    sqlite3.SQLITE_CANTOPEN,
-    sqlite3.SQLITE_CORRUPT,
-    sqlite3.SQLITE_FULL,
-    sqlite3.SQLITE_IOERR,
-    sqlite3.SQLITE_NOTADB,
-    sqlite3.SQLITE_READONLY,
-}
 
 
 class SqliteTransaction(SqlTransaction):
@@ -119,12 +97,6 @@ class SqliteCheckpoints(SqlCheckpoints[SqliteTransaction]):
     def _identity(self) -> Hashable:
         return self._path.resolve()
 
-    async def replace(self, db: SqliteTransaction, name: str, checkpoint: str) -> str | None:
-        """Write a checkpoint in this transaction, and return the one that was stored before, or None."""
-        rows = await db.fetchall(_LOAD, [name])
-        await db.execute(_REPLACE, [checkpoint, name])
-        return rows[0][0] if rows else None
-
     async def transact(
         self, name: str, checkpoint: str | None, work: Callable[[SqliteTransaction], Awaitable[bool]]
     ) -> bool:
@@ -145,7 +117,7 @@ class SqliteCheckpoints(SqlCheckpoints[SqliteTransaction]):
     @asynccontextmanager
     async def _open(self, name: str) -> AsyncIterator[Session]:
         session = _SqliteSession(name, self, self._path, self._run_sync)
-        await session.open(self._setup)
+        await session.run_own(session.connect, self._setup)
         try:
             yield session
         finally:
@@ -155,49 +127,48 @@ class SqliteCheckpoints(SqlCheckpoints[SqliteTransaction]):
 
 class _SqliteSession(Session):
     driver_error = sqlite3.Error
+    statements = SQLITE
 
     def __init__(self, name: str, store: SqliteCheckpoints, path: Path, run_sync: RunSync) -> None:
         super().__init__(name, store)
         self._path = path
         self._run_sync = run_sync
         self._in_handler = False
-        self._lock = FileLock(Path(f"{path.resolve()}.{sha256(name.encode()).hexdigest()[:16]}.lock"))
-
-    async def open(self, setup: str) -> None:
-        await self._run_own(self._connect, setup)
+        self._file_lock = FileLock(Path(f"{path.resolve()}.{sha256(name.encode()).hexdigest()[:16]}.lock"))
 
     async def close(self) -> None:
         try:
-            await self._run_own(self._db.close)
+            await self.run_own(self._db.close)
         finally:
-            self._lock.release()
+            self._file_lock.release()
 
     async def try_lock(self) -> bool:
-        return await self._run_own(self._lock.try_acquire)
+        return await self.run_own(self._file_lock.try_acquire)
 
     async def _run(self, method: Callable[[*Ts], T], *args: *Ts) -> T:
         """Call a method in a thread. Retry while another connection's lock keeps the transaction from beginning."""
         deadline = trio.current_time() + _LOCK_TIMEOUT
-        async with self._turn:
+        async with self._lock:
             while True:
                 try:
                     return await self._run_sync(method, *args)
                 except sqlite3.Error as error:
                     if (
                         self._state is State.BEGUN
-                        or code_of(error) != sqlite3.SQLITE_BUSY
+                        or sqlite_code_of(error) != sqlite3.SQLITE_BUSY
                         or trio.current_time() >= deadline
                     ):
                         raise
                 # Waiting here, and not in SQLite, keeps no thread busy.
                 await trio.sleep(_RETRY_DELAY)
 
-    def _is_failure_of_database(self, error: Exception) -> bool:
-        return code_of(error) in FAILURES_OF_FILE
+    def _classify(self, error: Exception) -> Cause:
+        # `_run` has waited for locks already, so nothing is transient.
+        return Cause.PERMANENT if classify(error, "sqlite") is Cause.PERMANENT else Cause.STATEMENT
 
     def _explain(self, error: Exception) -> CheckpointError:
         path = self._path
-        if code_of(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+        if sqlite_code_of(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
             msg = f"{path} is damaged, or no SQLite database ({error}): restore a backup, or name another file"
         elif not path.parent.is_dir():
             msg = f"{path} cannot be used, because its folder does not exist: create {path.parent}"
@@ -205,11 +176,11 @@ class _SqliteSession(Session):
             msg = f"{path} cannot be used ({error}): check its disk, its permissions, and who else writes to it"
         return CheckpointError(msg)
 
-    def _connect(self, setup: str) -> None:
+    def connect(self, setup: str) -> None:
         self._db = db = sqlite3.connect(self._path, timeout=0, isolation_level=None, check_same_thread=False)
         try:
             # After a power failure the log contains only whole transactions, so there is no need to wait for the disk.
-            db.executescript(f"PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; {_CREATE}")
+            db.executescript(f"PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; {self._format(SQLITE.create)}")
             try:
                 db.executescript(setup)
             except sqlite3.OperationalError as error:
@@ -224,13 +195,9 @@ class _SqliteSession(Session):
             db.close()
             raise
 
-    def _select(self) -> str | None:
-        row = self._db.execute(_LOAD, [self.name]).fetchone()
-        return None if row is None else row[0]
-
-    def _update(self, move: Move) -> bool:
-        sql, old = (_INSERT, []) if move.old is None else (_UPDATE, [move.old])
-        return self._db.execute(sql, [move.new, self.name, *old]).rowcount == 1
+    def _execute(self, sql: str, *parameters: object) -> Result:
+        cursor = self._db.execute(sql.replace("%s", "?"), parameters)
+        return Result(cursor.fetchall(), cursor.rowcount)
 
     def _call(self, function: Callable[[Any], T]) -> T:
         self._check_transaction()
@@ -238,7 +205,7 @@ class _SqliteSession(Session):
         try:
             return function(self._db)
         except sqlite3.DatabaseError as error:
-            if code_of(error) == sqlite3.SQLITE_AUTH:
+            if sqlite_code_of(error) == sqlite3.SQLITE_AUTH:
                 raise InvalidArgument(OWN_TRANSACTION) from error
             raise
         finally:
@@ -262,8 +229,3 @@ class _SqliteSession(Session):
 
     def _authorize(self, action: int, *_: object) -> int:
         return sqlite3.SQLITE_DENY if self._in_handler and action == sqlite3.SQLITE_TRANSACTION else sqlite3.SQLITE_OK
-
-
-def code_of(error: Exception) -> int:
-    """Return SQLite's primary result code, or 0 for an error that Python raised."""
-    return getattr(error, "sqlite_errorcode", 0) & 0xFF

@@ -12,6 +12,7 @@ import trio
 from trio_extreme.client.connection import Connection
 from trio_extreme.client.probing import ask_last_number
 from trio_extreme.errors import StreamNotFound
+from trio_extreme.model.backoff import backoff
 from trio_extreme.model.values import NO_STREAM
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.waits import Wait, describing_waits
@@ -25,15 +26,8 @@ logger = logging.getLogger("trio_extreme.copying")
 WORKERS = 32
 """Streams that are copied or compared at the same time."""
 
-_FIRST_DELAY, _LONGEST_DELAY = 0.05, 5.0
-
-
-def delays() -> Iterator[float]:
-    """Yield the seconds to wait before each further attempt, without end."""
-    delay = _FIRST_DELAY
-    while True:
-        yield delay
-        delay = min(delay * 2, _LONGEST_DELAY)
+DELAYS = 0.05, 5.0
+"""The first and the longest delay between two attempts, in seconds."""
 
 
 @contextmanager
@@ -51,7 +45,7 @@ def reporting_failures() -> Iterator[Callable[[Exception], None]]:
 
 async def retry(call: Callable[P, Awaitable[T]], *args: P.args, **options: P.kwargs) -> T:
     """Repeat a call until a server answers it. It must be safe to repeat: a read, or a write that expects a number."""
-    waits = delays()
+    waits = backoff(*DELAYS)
     with reporting_failures() as note_failure:
         while True:
             try:

@@ -18,7 +18,7 @@ import trio
 
 from trio_extreme.copying.appending import Appender, TooLarge
 from trio_extreme.copying.assigning import Assigner
-from trio_extreme.copying.calls import delays, logger, reporting_failures, run_concurrently
+from trio_extreme.copying.calls import DELAYS, logger, reporting_failures, run_concurrently
 from trio_extreme.copying.links import Links
 from trio_extreme.copying.lists import RENUMBERED, NamedStreams
 from trio_extreme.copying.metadata import MetadataWriter
@@ -29,6 +29,7 @@ from trio_extreme.copying.repeats import LinkingStreams, warn_groups
 from trio_extreme.copying.restrictions import Restrictions
 from trio_extreme.copying.selection import Changes, CopiedEvent, Selection, is_soft_delete
 from trio_extreme.errors import CopyStopped, StreamDeleted, WrongExpectedVersion
+from trio_extreme.model.backoff import backoff
 from trio_extreme.model.events import LINK_TYPE, LogEvent
 from trio_extreme.operations.base import NO_ANSWER
 
@@ -83,7 +84,7 @@ class Writer:
         verifies_order = keep_order and self.entry.ordered
         self._appender = Appender(self.pair.source, self.pair.target, verifies_order, self._appender.batch_bytes)
         with reporting_failures() as note_failure:
-            for delay in delays():
+            for delay in backoff(*DELAYS):
                 try:
                     await self._attempt(streams, keep_order=keep_order)
                     break

@@ -12,6 +12,7 @@ import trio
 
 from trio_extreme.engine.gossip import EXTERNAL_TCP
 from trio_extreme.errors import ConnectFailed, ConnectionLost, InvalidArgument, TrioExtremeError
+from trio_extreme.model.backoff import backoff
 from trio_extreme.model.settings import Settings, spelling_of
 from trio_extreme.net.names import LOOKUP_TIMEOUT
 from trio_extreme.net.transport import TCP_PORT_HINT, Address, Connect, resolve, start_tls
@@ -88,19 +89,21 @@ class Backoff:
     def __init__(self, settings: Settings, rng: Random) -> None:
         self._settings = settings
         self._rng = rng
-        self._bound = settings.reconnect_delay
+        self._attempts = 0
 
     def next(self) -> float:
         """Return the seconds to wait before the next attempt."""
-        most = self._settings.max_reconnect_delay
-        delay = self._rng.uniform(0, min(most, self._bound))
-        # With reconnect_delay=0 only the first attempt comes at once.
-        self._bound = min(most, max(0.001, self._bound * 2))
-        return delay
+        first = self._settings.reconnect_delay
+        if self._attempts:
+            # With reconnect_delay=0 only the first attempt comes at once.
+            first = max(first, 0.0005)
+        bounds = backoff(first, self._settings.max_reconnect_delay, skip=self._attempts)
+        self._attempts += 1
+        return self._rng.uniform(0, next(bounds))
 
     def reset(self) -> None:
         """Start with short delays again, because an attempt went well."""
-        self._bound = self._settings.reconnect_delay
+        self._attempts = 0
 
 
 class ConnectAttempts:

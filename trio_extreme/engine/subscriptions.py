@@ -21,6 +21,7 @@ from trio_extreme.engine.pending import RETRY_DELAY
 from trio_extreme.engine.pending_subscription import PendingSubscription
 from trio_extreme.engine.requests import RequestManager
 from trio_extreme.errors import StreamDeleted, TooManyConsumers, TrioExtremeError
+from trio_extreme.model.backoff import backoff
 from trio_extreme.model.values import ALL, Credentials
 from trio_extreme.net.reminders import Reminder
 from trio_extreme.operations.subscribing import Confirmation, Subscribe
@@ -129,7 +130,7 @@ class SubscriptionManager:
                     self._requests.release(request)
                     await request.interrupted.wait()
                     # If the server keeps ending it at once, it must not be kept busy with that.
-                    await trio.sleep(min(MAX_DELAY, RETRY_DELAY * 2 ** min(request.drops - 1, 10)))
+                    await trio.sleep(next(backoff(RETRY_DELAY, MAX_DELAY, skip=request.drops - 1)))
                     deadline = self._requests.deadline()
                 if self._current.session is None:
                     return

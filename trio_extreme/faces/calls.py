@@ -16,7 +16,7 @@ from typing import Any, ClassVar
 import trio
 from trio.lowlevel import Abort, RaiseCancelT, Task
 
-from trio_extreme.checkpoints.callers import current_caller
+from trio_extreme.checkpoints.drivers.callers import current_caller
 from trio_extreme.faces.contexts import run_in
 from trio_extreme.faces.home import Home
 from trio_extreme.faces.takers import Caller

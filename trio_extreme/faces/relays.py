@@ -13,8 +13,8 @@ from typing import Any, cast
 import trio
 
 from trio_extreme.checkpoints.base import Checkpoints
-from trio_extreme.checkpoints.loans import Loan
-from trio_extreme.checkpoints.sql import CLEANUP_TIME
+from trio_extreme.checkpoints.drivers.framework import FrameworkTransaction
+from trio_extreme.checkpoints.sql.session import CLEANUP_TIME
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
 from trio_extreme.faces.calls import Call, current_call
 from trio_extreme.faces.contexts import run_in
@@ -49,23 +49,23 @@ class Relay:
             return None
 
     def __call__(self, *args: Any) -> Awaitable[Any]:
-        if args and isinstance(args[-1], Loan):
+        if args and isinstance(args[-1], FrameworkTransaction):
             return self._lend(args[-1], args[:-1])
         call = current_call.get()
         function = partial(self._call, call.result_of, args)
         return call.callback(call, function, is_isolated=self.is_isolated, is_concurrent=self.is_concurrent).wait()
 
-    async def _lend(self, loan: Loan, args: tuple[Any, ...]) -> Any:
+    async def _lend(self, transaction: FrameworkTransaction, args: tuple[Any, ...]) -> Any:
         """Call the function with the `db` of a framework. In a batch, this runs where the caller is already."""
-        if not loan.is_visited:
-            return await loan.visit(partial(self._lend, loan, args))
-        call = cast("Call", loan.caller)
+        if not transaction.is_visited:
+            return await transaction.visit(partial(self._lend, transaction, args))
+        call = cast("Call", transaction.caller)
         if call.loop is None:
             # Nothing else ends a long batch of blocking code.
             await call.checkpoint()
-        result = await run_in(copy_context(), partial(self._call, call.result_of, (*args, loan.db)))
+        result = await run_in(copy_context(), partial(self._call, call.result_of, (*args, transaction.db)))
         if result is not STOP:
-            await loan.flush()
+            await transaction.flush()
         return result
 
     async def _call(self, result_of: Callable[..., Awaitable[Any]], args: tuple[Any, ...]) -> Any:

@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator, Callable, Hashable, Sequence
 from contextlib import asynccontextmanager
 from copy import deepcopy
 from dataclasses import dataclass
+from functools import partial
 from heapq import heappop, heappush
 from itertools import count
 from typing import Any
@@ -22,10 +23,25 @@ from typing import Any
 import trio
 
 from trio_extreme.errors import InvalidArgument
-from trio_extreme.listeners.delivery import MAX_CONCURRENCY, Delivery, HandlerRunner, check_event_count
-from trio_extreme.listeners.progress import is_before
+from trio_extreme.listeners.control import StopSignal
+from trio_extreme.listeners.delivery import (
+    MAX_CONCURRENCY,
+    BatchDelivery,
+    CheckpointedHandler,
+    Delivery,
+    SharedCheckpointDelivery,
+    SharedTransactionDelivery,
+    check_event_count,
+)
+from trio_extreme.listeners.error_handling import Append
+from trio_extreme.listeners.handlers import Handlers, InTurn
+from trio_extreme.listeners.on_error import OnError, Park, last_resort
+from trio_extreme.listeners.parking import without_own_links
+from trio_extreme.listeners.progress import Progress, is_before
+from trio_extreme.listeners.retry_logging import log_further_error
+from trio_extreme.listeners.transactions import TransactionalProgress
 from trio_extreme.model.events import Event
-from trio_extreme.model.values import Position
+from trio_extreme.model.values import ALL, Position
 from trio_extreme.net.nursery import open_first_error_nursery
 
 QUEUED_PER_WORKER = 4
@@ -61,8 +77,8 @@ class _InFlight:
 class ConcurrentDelivery(Delivery):
     """Handles several events at a time in as many tasks."""
 
-    def __init__(self, runner: HandlerRunner, concurrency: int, key: Callable[[Any], Hashable] | None) -> None:
-        super().__init__(runner)
+    def __init__(self, handler: CheckpointedHandler, concurrency: int, key: Callable[[Any], Hashable] | None) -> None:
+        super().__init__(handler)
         self._concurrency = concurrency
         self._window = concurrency * QUEUED_PER_WORKER
         self._key = key
@@ -88,7 +104,7 @@ class ConcurrentDelivery(Delivery):
         # The last event before the mark, until the checkpoint has passed it.
         self._marked: _InFlight | None = None
         self._taken, self.oldest = {}, None
-        async with open_first_error_nursery(self._runner.log_further_error) as self.workers:
+        async with open_first_error_nursery(partial(log_further_error, self._progress.waits.who)) as self.workers:
             self.workers.start_soon(self._progress.store_on_time)
             self.workers.start_soon(self._watch_oldest)
             for _ in range(self._concurrency):
@@ -101,9 +117,9 @@ class ConcurrentDelivery(Delivery):
         await self._let_others_run()
         with self._progress.waits.probing(self._holder_of_limit):
             for event in events:
-                while not self._has_room() and not self._brake.pulled:
+                while not self._has_room() and not self._stop_signal.is_set:
                     await self._changed.park()
-                if self._brake.pulled:
+                if self._stop_signal.is_set:
                     return
                 self._queue(event)
 
@@ -114,7 +130,7 @@ class ConcurrentDelivery(Delivery):
 
     def _can_begin(self) -> bool:
         """Return whether a task may take the first of the ready keys."""
-        if not self._ready or self._brake.stopped:
+        if not self._ready or self._stop_signal.is_final:
             return False
         oldest = self._in_flight[0]
         return self._ready[0][0] < oldest.index + self._window or oldest is self._slow
@@ -133,7 +149,7 @@ class ConcurrentDelivery(Delivery):
     def _is_slow(self, entry: _InFlight) -> bool:
         if entry.began is None or (seconds := trio.current_time() - entry.began) < _SLOW_SECONDS:
             return False
-        if not self._durations or id(entry.event) in self._runner.retried:
+        if not self._durations or id(entry.event) in self.handler.retried:
             return True
         # If every call takes long, the busy key just has a backlog.
         return seconds >= _SLOW_FACTOR * sorted(self._durations)[len(self._durations) // 2]
@@ -226,7 +242,7 @@ class ConcurrentDelivery(Delivery):
                 self._changed.unpark_all()
             await self._let_others_run()
             # If the event counts as not handled, its key never becomes ready again.
-            if await self._runner.handle(entry.event):
+            if await self.handler.handle(entry.event):
                 self._durations.append(trio.current_time() - began)
                 queue.popleft().event = None
                 self._bytes -= entry.size
@@ -257,20 +273,34 @@ class ConcurrentDelivery(Delivery):
 
 
 def make_delivery(
-    runner: HandlerRunner,
+    handle: Any,
+    on_error: OnError,
+    append: Append,
+    progress: Progress,
+    stop_signal: StopSignal,
+    *,
     batch: int | None,
-    concurrency: int,
-    key: Callable[[Any], Hashable] | None,
-    batches: Callable[[HandlerRunner, int], Delivery],
+    concurrency: int = 1,
+    key: Callable[[Any], Hashable] | None = None,
 ) -> Delivery:
     """Return the delivery for these options. Raises `InvalidArgument` if they are wrong or exclude each other."""
+    shares = batch is not None and isinstance(handle, Handlers)
+    batches: Callable[[CheckpointedHandler, int], Delivery] = SharedCheckpointDelivery if shares else BatchDelivery
+    if progress.stream == ALL and isinstance(last_resort(on_error), Park):
+        handle = without_own_links(handle, progress.name)
+    if isinstance(progress, TransactionalProgress):
+        if shares:
+            handle = InTurn(handle)
+            batches = partial(SharedTransactionDelivery, in_turn=handle)
+        handle = partial(progress.handle, handle)
+    handler = CheckpointedHandler(handle, on_error, append, progress, stop_signal)
     if check_event_count("concurrency", concurrency) == 1:
         if key is not None:
             raise InvalidArgument("key= needs concurrency=: one event at a time is always handled in order")
-        return Delivery(runner) if batch is None else batches(runner, check_event_count("batch", batch))
+        return Delivery(handler) if batch is None else batches(handler, check_event_count("batch", batch))
     if concurrency > MAX_CONCURRENCY:
         raise InvalidArgument(f"concurrency must be at most {MAX_CONCURRENCY:,}, not {concurrency:,}")
     if batch is not None:
         msg = f"batch={batch} handles events in order, and concurrency={concurrency} does not: choose one of them"
         raise InvalidArgument(msg)
-    return ConcurrentDelivery(runner, concurrency, key)
+    return ConcurrentDelivery(handler, concurrency, key)

@@ -12,14 +12,12 @@ import trio
 from trio_extreme.client import validation
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import DropReason, SubscriptionDropped
-from trio_extreme.listeners.delivery import RETRY_DELAY, logger
-from trio_extreme.listeners.failures import Outage
 from trio_extreme.listeners.handlers import STOP, check_awaitable, check_handler
+from trio_extreme.listeners.retry_logging import Outage, logger
 from trio_extreme.listeners.stalls import HANDLER, Waits
 from trio_extreme.model.notices import Notice, Reconnected
 from trio_extreme.model.values import ALL, Credentials
 from trio_extreme.net.runs import check_run
-from trio_extreme.operations.base import UNAVAILABLE
 from trio_extreme.reading.live import LiveSubscription
 
 
@@ -90,18 +88,11 @@ class FanoutListener:
         while not stopped:
             logger.warning("the listener to %r was too slow, and was dropped: events may be missing", self._stream)
             async with AsyncExitStack() as stack:
-                events = await self._subscribe_again(stack)
+                events = await Outage(self._waits.who, "the server").retry(
+                    lambda: stack.enter_async_context(self._subscribe())
+                )
                 await self._report_gap()
                 stopped = await self._handle_all(events)
-
-    async def _subscribe_again(self, stack: AsyncExitStack) -> LiveSubscription[Any]:
-        outage = Outage(self._waits.who, "the server")
-        while True:
-            try:
-                return await stack.enter_async_context(self._subscribe())
-            except UNAVAILABLE as error:
-                outage.note(error)
-                await trio.sleep(RETRY_DELAY)
 
     async def _handle_all(self, events: LiveSubscription[Any]) -> bool:
         """Return True if the handler returned STOP, or False if the listener was too slow."""

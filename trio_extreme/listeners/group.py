@@ -12,20 +12,21 @@ import trio
 from trio_extreme.client.connection import Connection
 from trio_extreme.client.validation import check_connection
 from trio_extreme.errors import TooManyConsumers, TrioExtremeError, refuse
-from trio_extreme.listeners.calling import call_handler
-from trio_extreme.listeners.delivery import MAX_CONCURRENCY, RETRY_DELAY, Brake, logger
-from trio_extreme.listeners.failures import Outage, Retries
-from trio_extreme.listeners.handlers import STOP, UnusableHandler, check_handler, check_parameters
-from trio_extreme.listeners.on_error import OnError, Park, Retry, Skip, Stop, decide
-from trio_extreme.listeners.parking import MAX_REASON, is_parked_by, parked_link
-from trio_extreme.listeners.stalls import HANDLER, Waits
+from trio_extreme.listeners.control import StopSignal
+from trio_extreme.listeners.delivery import MAX_CONCURRENCY
+from trio_extreme.listeners.error_handling import GuardedHandler
+from trio_extreme.listeners.handlers import UnusableHandler, check_handler, check_parameters
+from trio_extreme.listeners.on_error import OnError, Park, Retry
+from trio_extreme.listeners.parking import MAX_REASON, is_parked_by
+from trio_extreme.listeners.retry_logging import RETRY_DELAY, Outage, logger
+from trio_extreme.listeners.stalls import Waits
 from trio_extreme.listeners.status import ListenerState, ListenerStatus, Rate
 from trio_extreme.model.events import PersistentEvent
 from trio_extreme.model.groups import NakAction
 from trio_extreme.model.values import ALL, Credentials, check_integer
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.runs import check_run
-from trio_extreme.operations.base import NO_ANSWER, UNAVAILABLE
+from trio_extreme.operations.base import UNAVAILABLE
 from trio_extreme.reading.persistent import PersistentSubscription
 
 _RETRY_THEN_PARK = Retry(then=Park())
@@ -77,23 +78,22 @@ class GroupListener:
         check_handler(handle)
         check_parameters(handle, "event")
         self._conn = conn
-        self._append = partial(conn.append, credentials=credentials)
         self._name = f"{stream}::{group}"
         self._is_of_log = stream == ALL
-        self._handle = handle
-        self._on_error = on_error
         self._state = ListenerState.STOPPED
-        self._brake = Brake()
         self._task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
-        self._events: PersistentSubscription | None = None
-        # The error that ends this run, once the other handlers have returned.
-        self._failure: Exception | None = None
-        self._last_error: Exception | None = None
-        self._handled = self._errors = 0
+        self._handled = 0
         self._rate = Rate()
         self._waits = Waits(f"listener {self._name!r}")
-        self._retries = Retries(self._waits)
-        self._outage = Outage(self._waits.who, "the server")
+        self._handler = _GroupHandler(
+            handle,
+            on_error,
+            partial(conn.append, credentials=credentials),
+            name=self._name,
+            waits=self._waits,
+            stop_signal=StopSignal(),
+            is_of_log=self._is_of_log,
+        )
 
     def __repr__(self) -> str:
         return f"<GroupListener {self._name!r}: {self.status.state.value}, {self._handled} events handled>"
@@ -109,19 +109,9 @@ class GroupListener:
         state = self._state
         if state is not ListenerState.STOPPED and not self._conn.is_connected:
             state = ListenerState.OFFLINE
-        rate = self._rate.per_second(self._handled)
-        return ListenerStatus(
-            state,
-            None,
-            None,
-            None,
-            None,
-            self._last_error,
-            self._handled,
-            rate,
-            self._errors,
-            self._waits.stalled_since,
-        )
+        rate, handler = self._rate.per_second(self._handled), self._handler
+        counts = self._handled, rate, handler.errors
+        return ListenerStatus(state, None, None, None, None, handler.last_error, *counts, self._waits.stalled_since)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Handle events until it is stopped or cancelled, a handler returns STOP, or an error ends it.
@@ -137,57 +127,50 @@ class GroupListener:
         check_run(self._conn._engine.requests.owner)  # noqa: SLF001 - no part of the interface
         if self._state is not ListenerState.STOPPED:
             raise trio.BusyResourceError(f"listener {self._name!r} runs already; run it once at a time")
-        self._state, self._brake, self._failure = ListenerState.OFFLINE, Brake(), None
+        self._state, self._handler.stop_signal, self._handler.failure = ListenerState.OFFLINE, StopSignal(), None
         self._task_status = task_status
-        self._outage.end()
         try:
             async with self._waits.watched():
                 await self._consume_until_stopped()
         finally:
             self._state = ListenerState.STOPPED
-        if self._failure is not None:
-            raise self._failure
+        if self._handler.failure is not None:
+            raise self._handler.failure
         self._answered(ListenerState.STOPPED)
 
     def stop(self) -> None:
         """Take no more events. `run` returns when the handlers that are running have finished."""
-        self._brake.stop()
-        if self._events is not None:
-            self._events.cancel()
+        self._handler.stop()
 
     def _answered(self, state: ListenerState) -> None:
         self._state = state
-        self._outage.end()
         self._task_status.started()
         self._task_status = trio.TASK_STATUS_IGNORED
 
-    async def _sleep(self, seconds: float) -> None:
-        with self._brake.waiting():
-            await trio.sleep(seconds)
-
     async def _consume_until_stopped(self) -> None:
-        while not self._brake.stopped:
+        outage = Outage(self._waits.who, "the server")
+        while not self._handler.stop_signal.is_final:
             try:
                 await self._consume()
             except TooManyConsumers as error:
                 if self._state is not ListenerState.WAITING:
                     logger.warning("listener %r waits for another consumer to leave: %s", self._name, error)
                 self._answered(ListenerState.WAITING)
-                await self._sleep(RETRY_DELAY)
+                await self._handler.stop_signal.sleep(RETRY_DELAY)
             except UNAVAILABLE as error:
-                self._outage.note(error)
+                outage.note(error, is_new=self._state is not ListenerState.OFFLINE)
                 self._state = ListenerState.OFFLINE
-                await self._sleep(RETRY_DELAY)
+                await self._handler.stop_signal.sleep(RETRY_DELAY)
 
     async def _consume(self) -> None:
         """Join the group, and work until the listener is stopped. Raises only errors of the subscription."""
         async with AsyncExitStack() as stack:
-            with self._brake.waiting():
+            with self._handler.stop_signal.waiting():
                 events = await stack.enter_async_context(self._subscribe())
-            if self._brake.stopped:
+            if self._handler.stop_signal.is_final:
                 return
-            self._events = events
-            stack.callback(setattr, self, "_events", None)
+            self._handler.events = events
+            stack.callback(setattr, self._handler, "events", None)
             self._answered(ListenerState.LIVE)
             endings: list[TrioExtremeError] = []
             async with open_plain_nursery() as nursery:
@@ -209,88 +192,48 @@ class GroupListener:
         if self._is_of_log and is_parked_by(event, self._name):
             await events.ack(event)
             return
-        with self._waits.of(HANDLER, event) as wait:
-            retries = 0
-            while True:
-                try:
-                    outcome = await call_handler(self._handle, event)
-                except UnusableHandler as error:
-                    self._fail(error)
-                    return
-                except Exception as error:  # noqa: BLE001 - `on_error` decides
-                    self._last_error = failure = error
-                    self._errors += 1
-                    policy = decide(self._on_error, retries, event, is_of_log=self._is_of_log)
-                    if not isinstance(policy, Retry):
-                        break
-                    self._retries.note(wait, error, retries)
-                else:
-                    if outcome is STOP:
-                        self.stop()
-                    else:
-                        await self._ack(events, event)
-                    return
-                await self._sleep(policy.delay(retries))
-                if self._brake.stopped:
-                    return
-                retries += 1
-        await self._give_up(policy, events, event, failure)
+        try:
+            is_handled = await self._handler.handle(event)
+        except UnusableHandler as error:
+            self._handler.fail(error)
+            return
+        if is_handled:
+            self._rate.sample(self._handled)
+            self._handled += 1
+            await events.ack(event)
 
-    async def _ack(self, events: PersistentSubscription, event: PersistentEvent) -> None:
-        self._rate.sample(self._handled)
-        self._handled += 1
-        await events.ack(event)
 
-    def _fail(self, error: Exception) -> None:
-        self._failure = self._failure or error
+class _GroupHandler(GuardedHandler):
+    """The handler of a `GroupListener`. It can also give an event back to the group."""
+
+    events: PersistentSubscription | None = None
+    #: The error that ends this run, once the other handlers have returned.
+    failure: Exception | None = None
+
+    def fail(self, error: Exception) -> None:
+        self.failure = self.failure or error
         self.stop()
 
-    async def _give_up(
-        self,
-        policy: Skip | Stop | Park | NakAction | None,
-        events: PersistentSubscription,
-        event: PersistentEvent,
-        error: Exception,
-    ) -> None:
-        """Apply the policy that follows the last retry."""
+    def stop(self) -> None:
+        super().stop()
+        if self.events is not None:
+            self.events.cancel()
+
+    async def _give_up(self, policy: OnError | NakAction, given: PersistentEvent, error: Exception) -> bool:
+        assert self.events is not None
         if policy is None:
-            self._fail(error)
-            await events.nak(event, message=_reason(error))
-        elif isinstance(policy, Stop):
-            self._log("ends at", event, error)
-            self.stop()
-        elif isinstance(policy, Skip):
-            self._log("skipped", event, error)
-            await self._ack(events, event)
-        elif isinstance(policy, Park) and policy.stream is not None:
-            if await self._append_link(policy.stream, event, error):
-                self._log(f"parked in {policy.stream!r}", event, error)
-                await self._ack(events, event)
+            self.fail(error)
+            await self.events.nak(given, message=_reason(error))
+        elif isinstance(policy, NakAction) or policy == Park():
+            action = policy if isinstance(policy, NakAction) else NakAction.PARK
+            self._log(f"nacked with {action.name}", given, error)
+            await self.events.nak(given, action=action, message=_reason(error))
         else:
-            action = NakAction.PARK if isinstance(policy, Park) else policy
-            self._log(f"nacked with {action.name}", event, error)
-            await events.nak(event, action=action, message=_reason(error))
-
-    async def _append_link(self, stream: str, event: PersistentEvent, error: Exception) -> bool:
-        """Park an event in a stream. Return False if the listener ends before that is done."""
-        link = parked_link(self._name, event, error)
-        outage = Outage(self._waits.who, f"the server to park {event!r}")
-        while True:
             try:
-                await self._append(stream, link)
-            except NO_ANSWER as cause:
-                outage.note(cause)
-                await self._sleep(RETRY_DELAY)
-            except TrioExtremeError as refusal:
-                self._fail(refusal)
-            else:
-                return True
-            if self._brake.stopped:
-                return False
-
-    def _log(self, action: str, event: PersistentEvent, error: Exception) -> None:
-        # The error's text may quote the event's data, so it is not logged.
-        logger.error("listener %r %s %r, whose handler raised %s", self._name, action, event, type(error).__name__)
+                return await super()._give_up(policy, given, error)
+            except TrioExtremeError as rejection:
+                self.fail(rejection)
+        return False
 
 
 def _reason(error: Exception) -> str:

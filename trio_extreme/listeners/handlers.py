@@ -13,12 +13,12 @@ from typing import Any, Final, TypeAlias, TypeVar
 import trio
 
 from trio_extreme.aggregates.event_types import EventTypes, overrides_decode
-from trio_extreme.checkpoints.loans import Loan
+from trio_extreme.checkpoints.drivers.framework import FrameworkTransaction
 from trio_extreme.errors import InvalidArgument, UnknownEventType, refuse
 from trio_extreme.listeners.typed import with_body
-from trio_extreme.model.bodies import converter
 from trio_extreme.model.events import Event
-from trio_extreme.model.unreadable import is_error_of_parsing
+from trio_extreme.model.typed.bodies import converter
+from trio_extreme.model.typed.unreadable import is_error_of_parsing
 
 logger = logging.getLogger("trio_extreme.listeners")
 
@@ -188,9 +188,9 @@ class InTurn:
         self._handle = handle
 
     async def __call__(self, events: list[Event], *more: Any) -> object:
-        if more and isinstance(loan := more[0], Loan):
+        if more and isinstance(transaction := more[0], FrameworkTransaction):
             # The store's statements run where the caller is, so the batch changes threads once.
-            return await loan.visit(partial(self._call_each, list(map(self._decode, events)), loan))
+            return await transaction.visit(partial(self._call_each, list(map(self._decode, events)), transaction))
         for index, event in enumerate(events):
             self.index = index
             try:  # noqa: SIM105 - `suppress` would cost two calls for each event
@@ -210,10 +210,12 @@ class InTurn:
                 return self._handle._find(event)  # noqa: SLF001 - no part of the interface
         return self._handle, event
 
-    async def _call_each(self, calls: list[tuple[Callable[..., Awaitable[object]], Event]], loan: Loan) -> object:
+    async def _call_each(
+        self, calls: list[tuple[Callable[..., Awaitable[object]], Event]], transaction: FrameworkTransaction
+    ) -> object:
         for index, (handle, event) in enumerate(calls):
             self.index = index
-            if await handle(event, loan) is STOP:
+            if await handle(event, transaction) is STOP:
                 return STOP
         return None  # noqa: ASYNC910 - this is not Trio's thread
 
@@ -286,6 +288,16 @@ def check_awaitable(result: object, handler: object, argument: str = "handle") -
     if not isawaitable(result):
         msg = f"{argument} must be a coroutine function; {handler!r} returned {type(result).__name__}: write async def"
         raise UnusableHandler(msg) from None
+
+
+async def call_handler(handle: Callable[..., Awaitable[object]], *args: object, argument: str = "handle") -> object:
+    """Await `handle(*args)`. Raises `UnusableHandler`, which names `argument`, if it returns nothing awaitable."""
+    result = handle(*args)
+    try:
+        return await result
+    except TypeError:
+        check_awaitable(result, handle, argument)
+        raise
 
 
 async def ignore(*_: object) -> None:  # noqa: ASYNC910 - the listener lets other tasks run

@@ -24,7 +24,7 @@ from trio_extreme.model.events import Event
 from trio_extreme.model.values import ALL, Position
 from trio_extreme.reading.catch_up import CatchUpSubscription
 
-_INTERVAL = 1.0
+LAG_INTERVAL = 1.0
 
 MAX_COUNTED = 100_000
 """The lag in the log at which counting stops: each event has to be read for it."""
@@ -38,19 +38,39 @@ class Measure(NamedTuple):
     seconds: float | None = None
 
 
-class _Backlog(NamedTuple):
+class _Count(NamedTuple):
     """The server's last answer: the events from `first` up to the checkpoint `end` were left."""
 
     first: Event | None
     end: Any
-    #: The value that `Progress.handled` will have at `end`.
+    #: The number of handled events that the listener will have at `end`.
     handled_at_end: int
-    #: The value of `Progress.jumps` for which that holds.
-    jumps: int
+    #: That number holds for as long as this stays the same.
+    epoch: object
+
+
+class Backlog:
+    """Asks the server which events come after a listener's checkpoint. Any thread may read `count`."""
+
+    def __init__(self, source: Source) -> None:
+        self.count: _Count | None = None
+        self._source = source
+
+    async def refresh(self, checkpoint: Any, handled: int, epoch: object) -> None:
+        """Ask the server, if there is one. Another `epoch` means that `handled` has not followed the checkpoint."""
+        known = self.count
+        # The events of the log are counted, each of them once, unless the checkpoint has jumped or is past them.
+        if self._source.stream != ALL or known is None or known.epoch != epoch or checkpoint > known.end:
+            known = _Count(None, checkpoint, handled, epoch)
+        if self._source.conn.is_connected and known.handled_at_end - handled < MAX_COUNTED:
+            # The listener meets the same error when it continues.
+            with suppress(TrioExtremeError):
+                ahead = await self._source.look_ahead(known.end)
+                self.count = _Count(known.first or ahead.first, ahead.end, known.handled_at_end + ahead.events, epoch)
 
 
 class Lag:
-    """Keeps what is known about the events that a listener has not handled. `measure` works in any thread."""
+    """The lag of a listener without partitions. `measure` works in any thread."""
 
     def __init__(self, source: Source, progress: Progress, delivery: Delivery) -> None:
         #: The listener has delivered all it has received, and waits for its subscription.
@@ -65,14 +85,14 @@ class Lag:
         self._last_read: Event | None = None
         # The number of events that were received, as `Progress.handled` counts.
         self._received = 0
-        self._backlog: _Backlog | None = None
+        self._backlog = Backlog(source)
         self._busy = trio.lowlevel.ParkingLot()
 
     def follow(self, subscription: CatchUpSubscription[Any] | None) -> None:
         """Note that the listener has a new subscription, or none."""
         self._subscription = subscription
         self._received = self._progress.handled
-        self._backlog = self._last_read = None
+        self._backlog.count = self._last_read = None
         if subscription is not None:
             self._events = ()
         self.stop_receiving()
@@ -95,22 +115,20 @@ class Lag:
         """Ask the server whenever the listener has not turned to its subscription for a while."""
         while True:
             received = self._received
-            await trio.sleep(_INTERVAL)
+            await trio.sleep(LAG_INTERVAL)
             if self.is_receiving:
-                self._backlog = None
+                self._backlog.count = None
                 if len(self._events) > 1 and self._delivery.oldest is None:
                     # All are handled, and only a copy does not keep its whole page in memory.
                     self._events = [deepcopy(self._events[-1])]
                 await self._busy.park()
-            elif received == self._received and self._source.conn.is_connected:
-                # The listener meets the same error when it continues.
-                with suppress(TrioExtremeError):
-                    await self._ask_server()
+            elif received == self._received:
+                await self._backlog.refresh(self._handled, self._progress.handled, self._progress.jumps)
 
     def measure(self, *, is_live: bool) -> Measure:
         """Return what is left. `is_live` says that the subscription has caught up."""
         # Each attribute is read once, because the listener's thread may replace it.
-        handled, received, subscription, backlog = self._handled, self._events, self._subscription, self._backlog
+        handled, received, subscription, backlog = self._handled, self._events, self._subscription, self._backlog.count
         buffered = None if subscription is None else subscription._lag  # noqa: SLF001 - no part of the interface
         oldest = _first_after(handled, self._delivery.oldest, received, backlog)
         if self._source.stream == ALL:
@@ -133,7 +151,7 @@ class Lag:
         checkpoint = self._progress.checkpoint
         return self._source.beginning if checkpoint is None else checkpoint
 
-    def _count_in_log(self, handled: Position, pushed: int | None, backlog: _Backlog | None) -> int | None:
+    def _count_in_log(self, handled: Position, pushed: int | None, backlog: _Count | None) -> int | None:
         counts = []
         if backlog is not None and handled < backlog.end:
             counts.append(backlog.handled_at_end - self._progress.handled)
@@ -145,20 +163,8 @@ class Lag:
             counts.append(buffered + self._received - self._progress.handled)
         return max(0, *counts) if counts else None
 
-    async def _ask_server(self) -> None:
-        known, progress = self._backlog, self._progress
-        # The events of the log are counted, each of them once, unless the checkpoint has jumped or is past them.
-        if self._source.stream != ALL or known is None or known.jumps != progress.jumps or self._handled > known.end:
-            known = _Backlog(None, self._handled, progress.handled, progress.jumps)
-        if known.handled_at_end - progress.handled < MAX_COUNTED:
-            ahead = await self._source.look_ahead(known.end)
-            first = known.first or ahead.first
-            self._backlog = _Backlog(first, ahead.end, known.handled_at_end + ahead.events, known.jumps)
 
-
-def _first_after(
-    handled: Any, oldest: Event | None, received: Sequence[Event], backlog: _Backlog | None
-) -> Event | None:
+def _first_after(handled: Any, oldest: Event | None, received: Sequence[Event], backlog: _Count | None) -> Event | None:
     """Return the first event that is not handled, if it was seen."""
     for event in (None if backlog is None else backlog.first, oldest):
         if event is not None and event.checkpoint > handled:
@@ -167,7 +173,7 @@ def _first_after(
     return received[index] if index < len(received) else None
 
 
-def _end_of_stream(received: Sequence[Event], buffered: int | None, backlog: _Backlog | None) -> int | None:
+def _end_of_stream(received: Sequence[Event], buffered: int | None, backlog: _Count | None) -> int | None:
     ends = [] if backlog is None else [backlog.end]
     if received:
         ends.append(received[-1].checkpoint + (buffered or 0))

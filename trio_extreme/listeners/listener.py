@@ -13,35 +13,23 @@ from trio_extreme.checkpoints.base import Checkpoints, check_name
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
 from trio_extreme.client.connection import Connection
 from trio_extreme.client.validation import check_connection
-from trio_extreme.errors import DropReason, InvalidArgument, SubscriptionDropped, refuse
-from trio_extreme.listeners.calling import call_handler
+from trio_extreme.errors import InvalidArgument, refuse
 from trio_extreme.listeners.concurrency import make_delivery
 from trio_extreme.listeners.control import Control
-from trio_extreme.listeners.delivery import (
-    BatchDelivery,
-    Brake,
-    Delivery,
-    HandlerRunner,
-    SharedCheckpointDelivery,
-    SharedTransactionDelivery,
-    check_event_count,
-)
-from trio_extreme.listeners.follower import Follower
-from trio_extreme.listeners.handlers import Handler, Handlers, InTurn, check_handler, check_parameters
-from trio_extreme.listeners.on_error import OnError, Park, Retry
-from trio_extreme.listeners.parking import without_own_links
+from trio_extreme.listeners.delivery import check_event_count
+from trio_extreme.listeners.handlers import Handler, check_handler, check_parameters
+from trio_extreme.listeners.on_error import OnError, Park, last_resort
 from trio_extreme.listeners.partitions.layouts import MAX_PARTITIONS
 from trio_extreme.listeners.partitions.options import CONNECTIONS, Options, check_key, check_store
-from trio_extreme.listeners.partitions.whole import PartitionedListener
+from trio_extreme.listeners.partitions.runner import PartitionedRunner
+from trio_extreme.listeners.plain_runner import PlainRunner
 from trio_extreme.listeners.progress import Progress
-from trio_extreme.listeners.reaching import is_reached, wait_until_reached
+from trio_extreme.listeners.runner import Runner
 from trio_extreme.listeners.source import Source
-from trio_extreme.listeners.status import ListenerState, ListenerStatus
+from trio_extreme.listeners.status import ListenerStatus
 from trio_extreme.listeners.transactions import TransactionalProgress
-from trio_extreme.model.events import Event, NewEvent
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import (
-    ALL,
     END,
     START,
     Credentials,
@@ -52,8 +40,6 @@ from trio_extreme.model.values import (
     check_integer,
 )
 from trio_extreme.net.runs import check_run, on_behalf_of
-
-_NEED_SERVER = (ListenerState.CATCHING_UP, ListenerState.LIVE, ListenerState.WAITING)
 
 
 class _Default(int):
@@ -100,8 +86,6 @@ class Listener:
     The other arguments are those of `Connection.subscribe`.
     """
 
-    _partitioned: PartitionedListener | None = None
-
     def __init__(
         self,
         conn: Connection,
@@ -147,17 +131,14 @@ class Listener:
         check_event_count("checkpoint_events", checkpoint_events)
         if not checkpoint_seconds > 0:
             refuse("checkpoint_seconds", "more than 0", checkpoint_seconds)
-        parks = isinstance(_check_last_resort(on_error), Park)
+        _check_policy(on_error)
         check_handler(handle)
         if caught_up is not None:
             check_handler(caught_up, "caught_up")
-        call: Any = without_own_links(handle, self._name) if stream == ALL and parks else handle
-        shares = batch is not None and isinstance(handle, Handlers)
-        append = partial(conn.append, credentials=credentials)
-        self._control = Control(self._name, paused=paused)
-        self._task: trio.lowlevel.Task | None = None
+        self._checkpoints, control = checkpoints, Control(self._name, paused=paused)
         self._owner: trio.lowlevel.TrioToken | None = None
-        in_transactions = partial(_deliver_in_transactions, call, on_error, append, batch, shares=shares)
+        self._runner: Runner
+        deliver = partial(make_delivery, handle, on_error, partial(conn.append, credentials=credentials), batch=batch)
         if partitions is not None:
             if (checkpoint_events, checkpoint_seconds, caught_up) != (1, inf, None):
                 raise InvalidArgument(
@@ -173,39 +154,24 @@ class Listener:
                 key_version=check_key(key, key_version),
                 connections=CONNECTIONS if concurrency is _ONE else check_event_count("concurrency", concurrency),
                 batch=None if batch is None else check_event_count("batch", batch),
-                make_delivery=in_transactions,
+                make_delivery=deliver,
             )
-            check_parameters(handle, "event", "db")
-            self._partitioned = PartitionedListener(options, self._control)
-            return
-        if key_version is not None:
-            raise InvalidArgument(f"key_version={key_version!r} needs partitions=")
-        self._progress: Progress
-        if isinstance(checkpoints, TransactionalCheckpoints):
-            if (concurrency, checkpoint_events, checkpoint_seconds) != (1, 1, inf):
-                raise InvalidArgument(
-                    f"{type(checkpoints).__name__} commits each event with its checkpoint, in order: leave out "
-                    "concurrency=, checkpoint_events= and checkpoint_seconds=; batch= is faster"
-                )
-            check_parameters(handle, "event", "db")
-            self._progress = TransactionalProgress(checkpoints, self._name, stream, filter)
-            self._runner, self._delivery = in_transactions(self._progress, self._control.brake, key=key)
+            self._runner = PartitionedRunner(options, control)
         else:
-            check_parameters(handle, "event")
-            events = inf if checkpoint_events is _ONE and checkpoint_seconds < inf else checkpoint_events
-            self._progress = Progress(checkpoints, self._name, stream, events, checkpoint_seconds, filter=filter)
-            self._runner = HandlerRunner(call, on_error, self._control.brake, self._progress, append)
-            batches = SharedCheckpointDelivery if shares else BatchDelivery
-            self._delivery = make_delivery(self._runner, batch, concurrency, key, batches)
-        self._follower = Follower(
-            self._source, checkpoints, self._progress, self._runner, self._delivery, self._control, standby, caught_up
-        )
+            if key_version is not None:
+                raise InvalidArgument(f"key_version={key_version!r} needs partitions=")
+            progress = _make_progress(
+                checkpoints, self._name, self._source, concurrency, checkpoint_events, checkpoint_seconds
+            )
+            delivery = deliver(progress, control.stop_signal, concurrency=concurrency, key=key)
+            self._runner = PlainRunner(
+                self._source, control, checkpoints, delivery, standby=standby, caught_up=caught_up
+            )
+        check_parameters(handle, "event", *["db"] * isinstance(checkpoints, TransactionalCheckpoints))
 
     def __repr__(self) -> str:
-        if self._partitioned is not None:
-            status = self._partitioned.status
-            return f"<Listener {self._name!r}: {status.state.value}, at {status.place}>"
-        return f"<Listener {self._name!r}: {self._state.value}, at {self._progress.last_handled}>"
+        status = self.status
+        return f"<Listener {self._name!r}: {status.state.value}, at {status.place}>"
 
     @property
     def name(self) -> str:
@@ -215,27 +181,7 @@ class Listener:
     @property
     def status(self) -> ListenerStatus:
         """Its state, its checkpoint, and how much is left. Any thread may ask for it."""
-        if self._partitioned is not None:
-            return self._partitioned.status
-        follower, handled = self._follower, self._progress.handled
-        end, lag_events, lag_seconds = follower.lag.measure(is_live=follower.has_all_stored)
-        return ListenerStatus(
-            state=self._state,
-            place=self._progress.last_handled,
-            end=end,
-            lag_events=lag_events,
-            lag_seconds=lag_seconds,
-            last_error=self._runner.last_error,
-            handled=handled,
-            per_second=follower.rate.per_second(handled),
-            errors=self._runner.errors,
-            stalled_since=self._progress.waits.stalled_since,
-        )
-
-    @property
-    def _state(self) -> ListenerState:
-        state = self._follower.state
-        return ListenerState.OFFLINE if state in _NEED_SERVER and not self._source.conn.is_connected else state
+        return self._runner.status
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Handle events until it is cancelled, a handler returns STOP, or an error ends it.
@@ -249,13 +195,13 @@ class Listener:
         However this ends, the store gets five seconds for the last checkpoint. Cancelling interrupts the handler, and
         the next run starts with the same event. It can run any number of times, but only once at a time.
         """
-        if self._task is not None:
+        if self._owner is not None:
             raise trio.BusyResourceError(f"listener {self._name!r} runs already; run it once at a time")
-        self._task, self._owner = trio.lowlevel.current_task(), trio.lowlevel.current_trio_token()
+        self._owner = trio.lowlevel.current_trio_token()
         try:
-            await (self._partitioned or self._follower).run(task_status)
+            await self._runner.run(task_status)
         finally:
-            self._task = self._owner = None
+            self._owner = None
 
     async def pause(self) -> int | Position | None:
         """Handle nothing more until `resume`. Return the checkpoint of the last event that was handled, or None.
@@ -268,15 +214,11 @@ class Listener:
         checkpoint of the slowest partition.
         """
         self._refuse_handler("pause()")
-        if self._partitioned is not None:
-            return await self._partitioned.pause()
-        self._control.pause()
-        await self._control.until_idle()
-        return self._progress.last_handled
+        return await self._runner.pause()
 
     def resume(self) -> None:
         """Continue after the last event that was handled, if it is paused."""
-        (self._partitioned or self._control).resume()
+        self._runner.control.resume()
 
     async def patch(self, handle: Handler, first: int | Position = 0) -> int | Position | None:
         """Let another handler handle old events again, from `first` up to the current checkpoint.
@@ -291,33 +233,9 @@ class Listener:
         """
         self._refuse_handler("patch()")
         check_handler(handle)
-        if self._task is None:
+        if self._owner is None:
             raise trio.BusyResourceError(f"listener {self._name!r} does not run; start it first")
-        if self._partitioned is not None:
-            return await self._partitioned.patch(handle, first)
-        if self._follower.state is ListenerState.WAITING:
-            raise trio.BusyResourceError(f"listener {self._name!r} is waiting; patch the replica that works")
-        progress, control = self._progress, self._control
-        call = progress.handle_again if isinstance(progress, TransactionalProgress) else call_handler
-        awaited = "the server to send the first events of its patch"
-
-        async def handle_again(event: Event) -> object:
-            nonlocal awaited
-            awaited = f"the handler of its patch, at {event!r}"
-            outcome = await call(handle, event)
-            awaited = f"the server to send the events of its patch after {event!r}"
-            return outcome
-
-        with control.patching():
-            await control.until_idle()
-            if control.is_working:
-                if progress.last_handled is not None:
-                    with progress.waits.probing(lambda: awaited):
-                        await self._source.replay(handle_again, first, progress.last_handled)
-                return progress.last_handled
-        # If one scope has cancelled both the listener and this task, that is no error.
-        await trio.lowlevel.checkpoint_if_cancelled()
-        raise SubscriptionDropped(f"listener {self._name!r} ended before its patch was done", DropReason.LEFT)
+        return await self._runner.patch(handle, first)
 
     async def rebuild(self, clear: Callable[[Any], Awaitable[object]]) -> None:
         """Call `clear(db)` to empty the read model, and reset the checkpoint to `start`, in one transaction.
@@ -329,24 +247,15 @@ class Listener:
         """
         self._refuse_handler("rebuild()")
         check_handler(clear, "clear")
-        if self._partitioned is None and not isinstance(self._progress, TransactionalProgress):
+        if not isinstance(self._checkpoints, TransactionalCheckpoints):
             remedy = "with any other, stop the listener, clear the read model, and use a new name="
-            refuse("checkpoints", "a transactional store for rebuild()", self._follower.checkpoints, remedy)
+            refuse("checkpoints", "a transactional store for rebuild()", self._checkpoints, remedy)
         if self._source.start is END:
             raise InvalidArgument(
                 "rebuild() resets the checkpoint to start=, and END is not where this listener once started: call it "
                 "on a listener with the same name whose start= is START, an event number or a position"
             )
-        if self._partitioned is not None:
-            await self._partitioned.rebuild(clear)
-            return
-        assert isinstance(self._progress, TransactionalProgress)
-        with self._control.intervening("rebuilt"):
-            await self._control.until_idle()
-            waits = self._progress.waits
-            async with waits.watched():
-                with waits.of("rebuild(): its function clear, or a lock that its transaction needs"):
-                    await self._progress.reset(self._source.rebuilt, clear)
+        await self._runner.rebuild(clear)
 
     async def reached(self, written: WriteResult | int | Position) -> None:
         """Wait until this listener has handled what was written, for example before you query its read model.
@@ -365,64 +274,44 @@ class Listener:
         handler it raises `RuntimeError` if it would have to wait for that handler.
         """
         check_run(self._owner)
-        checkpoint, task = await self._source.checkpoint_of(written), _caller()
-        holds_up = self._runs_handlers(task) or task is self._control.intervener
-        if self._partitioned is not None:
-            wait, check = self._partitioned.wait_until_reached, self._partitioned.is_reached
-        else:
-            wait, check = partial(wait_until_reached, self._follower), partial(is_reached, self._follower)
-            holds_up = holds_up and not self._delivery.handles_later_event(task, checkpoint)
-        if not holds_up:
-            await wait(checkpoint)
-        elif not await check(checkpoint):
+        checkpoint = await self._source.checkpoint_of(written)
+        if not self._runner.holds_up(_caller(), checkpoint):
+            await self._runner.reached(checkpoint)
+        elif not await self._runner.is_reached(checkpoint):
             raise RuntimeError(
                 f"reached() would wait for ever: listener {self._name!r} cannot get to {checkpoint} until the handler "
                 "or function that calls it has returned; call it from another task"
             )
 
-    def _runs_handlers(self, task: trio.lowlevel.Task) -> bool:
-        if self._partitioned is not None:
-            return self._partitioned.runs_handlers(task)
-        return task is self._task or task.parent_nursery is self._delivery.workers
-
     def _refuse_handler(self, call: str) -> None:
         check_run(self._owner)
-        if self._runs_handlers(_caller()):
+        if self._runner.runs_handlers(_caller()):
             raise RuntimeError(
                 f"{call} waits until the handler has returned, so the handler cannot call it; return STOP, or call it "
                 "from another task"
             )
 
 
-def _deliver_in_transactions(  # noqa: PLR0917 - the first four are bound once
-    call: Any,
-    on_error: OnError,
-    append: Callable[[str, NewEvent], Awaitable[object]],
-    batch: int | None,
-    progress: TransactionalProgress,
-    brake: Brake,
-    *,
-    shares: bool,
-    key: Callable[[Any], Hashable] | None = None,
-) -> tuple[HandlerRunner, Delivery]:
-    """Return the objects that call a handler in the transactions of one checkpoint."""
-    batches: Callable[[HandlerRunner, int], Delivery] = BatchDelivery
-    if shares:
-        call = InTurn(call)
-        batches = partial(SharedTransactionDelivery, in_turn=call)
-    runner = HandlerRunner(partial(progress.handle, call), on_error, brake, progress, append)
-    return runner, make_delivery(runner, batch, 1, key, batches)
+def _make_progress(  # noqa: PLR0917 - the arguments of `Listener`
+    store: Checkpoints, name: str, source: Source, concurrency: int, events: int, seconds: float
+) -> Progress:
+    if not isinstance(store, TransactionalCheckpoints):
+        most = inf if events is _ONE and seconds < inf else events
+        return Progress(store, name, source.stream, most, seconds, filter=source.filter)
+    if (concurrency, events, seconds) != (1, 1, inf):
+        raise InvalidArgument(
+            f"{type(store).__name__} commits each event with its checkpoint, in order: leave out concurrency=, "
+            "checkpoint_events= and checkpoint_seconds=; batch= is faster"
+        )
+    return TransactionalProgress(store, name, source.stream, source.filter)
 
 
 def _caller() -> trio.lowlevel.Task:
     return on_behalf_of.get() or trio.lowlevel.current_task()
 
 
-def _check_last_resort(on_error: OnError) -> OnError:
-    """Return the policy that applies after all retries. Raises `InvalidArgument` if a listener cannot follow it."""
+def _check_policy(on_error: OnError) -> None:
     if not isinstance(on_error, OnError):
         refuse("on_error", "Retry(…), Skip(), Park(…), Stop() or None", on_error)
-    policy = on_error.then if isinstance(on_error, Retry) else on_error
-    if policy == Park():
+    if last_resort(on_error) == Park():
         raise InvalidArgument('on_error: Park() without a stream is for a GroupListener; name one: Park("parked")')
-    return policy

@@ -8,6 +8,7 @@ from typing import TypeAlias, cast
 from trio_extreme.client import validation
 from trio_extreme.errors import refuse
 from trio_extreme.listeners.parking import may_come_from_parking
+from trio_extreme.model.backoff import backoff
 from trio_extreme.model.events import Event
 from trio_extreme.model.groups import NakAction
 from trio_extreme.model.values import check_integer
@@ -63,11 +64,16 @@ class Retry:
 
     def delay(self, attempt: int) -> float:
         """Return how many seconds to wait before this retry. The first retry is number 0."""
-        return min(self.max_backoff, self.backoff * 2.0 ** min(attempt, 60))
+        return next(backoff(self.backoff, self.max_backoff, skip=attempt))
 
 
 OnError: TypeAlias = Retry | Skip | Stop | Park | None
 """The policy for an event whose handler raised an exception. None ends the listener with that exception."""
+
+
+def last_resort(on_error: OnError) -> Skip | Stop | Park | None:
+    """Return the policy that applies after all retries."""
+    return on_error.then if isinstance(on_error, Retry) else on_error
 
 
 def decide(on_error: OnError | NakAction, retries: int, event: Event, *, is_of_log: bool) -> OnError | NakAction:

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 from uuid import uuid5
 
-from trio_extreme.listeners.calling import call_handler
+from trio_extreme.listeners.handlers import call_handler
 from trio_extreme.model.events import LINK_TYPE, Event, NewEvent, RecordedEvent
 
 MAX_REASON = 1000

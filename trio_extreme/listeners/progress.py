@@ -169,7 +169,7 @@ class Progress:
         """Wait until everything up to here is handled. Raises `SubscriptionDropped` if the listener ends before."""
         await trio.lowlevel.checkpoint()
         # A rebuild can take the checkpoint back before a task that was woken runs.
-        while self._is_before(checkpoint) and not self.ended:
+        while is_before(self.checkpoint, checkpoint) and not self.ended:
             waiter = trio.Event()
             self._waiters[waiter] = checkpoint
             self._awaited.unpark_all()
@@ -177,7 +177,7 @@ class Progress:
                 await waiter.wait()
             finally:
                 del self._waiters[waiter]
-        if self._is_before(checkpoint):
+        if is_before(self.checkpoint, checkpoint):
             msg = f"listener {self.name!r} ended before it had handled {checkpoint}"
             raise SubscriptionDropped(msg, DropReason.LEFT)
 
@@ -210,11 +210,8 @@ class Progress:
 
     def _wake(self) -> None:
         for waiter, checkpoint in self._waiters.items():
-            if self.ended or not self._is_before(checkpoint):
+            if self.ended or not is_before(self.checkpoint, checkpoint):
                 waiter.set()
-
-    def _is_before(self, checkpoint: int | Position) -> bool:
-        return is_before(self.checkpoint, checkpoint)
 
 
 def is_before(handled: int | Position | None, checkpoint: int | Position) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterable, Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any, Literal, NamedTuple
 
 import trio
@@ -11,9 +12,9 @@ import trio
 from trio_extreme.checkpoints.texts import BEFORE_FIRST
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import InvalidArgument, StreamNotFound, refuse
-from trio_extreme.listeners.delivery import RETRY_DELAY
-from trio_extreme.listeners.failures import Outage
 from trio_extreme.listeners.handlers import STOP
+from trio_extreme.listeners.retry_logging import Outage
+from trio_extreme.listeners.status import ListenerState
 from trio_extreme.model.events import Event
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.notices import CaughtUp, Notice, StreamMissing
@@ -82,6 +83,11 @@ class Source:
         before_start = self.before_start
         return self.beginning if before_start is None else before_start
 
+    def unless_offline(self, state: ListenerState) -> ListenerState:
+        """Return OFFLINE instead of a state that needs the server, if there is none."""
+        needs_server = state in (ListenerState.CATCHING_UP, ListenerState.LIVE, ListenerState.WAITING)
+        return ListenerState.OFFLINE if needs_server and not self.conn.is_connected else state
+
     def subscribe(self, *, after: Any = None, start: Any = START) -> CatchUpSubscription[Any]:
         if after == BEFORE_FIRST:
             after = None
@@ -106,18 +112,11 @@ class Source:
                 if item.checkpoint > last or await handle(item) is STOP or item.checkpoint == last:
                     break
 
-    async def find_end(self, outage: Outage) -> int | Position:
-        """Return the checkpoint of the last event. Wait for a server that is offline."""
-        while True:
-            try:
-                if self.stream == ALL:
-                    return await self.conn.head(credentials=self._credentials)
-                last = await self.conn.last_number(self.stream, credentials=self._credentials)
-            except UNAVAILABLE as error:
-                outage.note(error)
-                await trio.sleep(RETRY_DELAY)
-            else:
-                return BEFORE_FIRST if last is None else last
+    async def find_end(self, who: str) -> int | Position:
+        """Return the checkpoint of the last event. `who` waits for a server that is offline."""
+        ask = self.conn.head if self.stream == ALL else partial(self.conn.last_number, self.stream)
+        last: Any = await Outage(who, "the server").retry(partial(ask, credentials=self._credentials))
+        return BEFORE_FIRST if last is None else last
 
     async def checkpoint_of(self, written: WriteResult | int | Position) -> int | Position:
         """Return the checkpoint at which a listener has handled what was written."""

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from functools import partial
 from math import inf
 from typing import Any
 
@@ -12,12 +13,13 @@ import trio
 from trio_extreme.checkpoints.base import CheckpointMoved, DatabaseUnavailable
 from trio_extreme.checkpoints.transactional import RollBack, TransactionalCheckpoints
 from trio_extreme.errors import CheckpointError
-from trio_extreme.listeners.calling import call_handler
-from trio_extreme.listeners.handlers import STOP
+from trio_extreme.listeners.handlers import STOP, call_handler
 from trio_extreme.listeners.partitions.layouts import refuse_partitions
-from trio_extreme.listeners.progress import STORING, Progress
+from trio_extreme.listeners.progress import STORING, Progress, is_before
+from trio_extreme.listeners.retry_logging import log_further_error
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import Position
+from trio_extreme.net.nursery import open_first_error_nursery
 
 _WATCH_INTERVAL = 1.0
 
@@ -75,11 +77,31 @@ class TransactionalProgress(Progress):
             return False
         return before is None or before < stored
 
-    async def watch(self, *, standby: bool) -> None:
+    async def went_back(self, known: int | Position | None, checkpoint: int | Position) -> bool:
+        """Return whether a rebuild has moved the stored checkpoint from the known one to before this one."""
+        if known is None or self.ended:
+            return False
+        try:
+            stored = await self.peek()
+        except DatabaseUnavailable:
+            return False
+        if isinstance(known, Position):
+            # A stored text does not say that a position is just past its event.
+            known = Position(known.commit, known.prepare, known.inclusive)
+        return is_before(stored, known) and is_before(stored, checkpoint)
+
+    @asynccontextmanager
+    async def watched(self, *, standby: bool) -> AsyncIterator[None]:
         """Raise `CheckpointMoved` after a rebuild, and the store's error if it fails, while no transaction would.
 
         With `standby`, the work of another listener counts too.
         """
+        async with open_first_error_nursery(partial(log_further_error, self.waits.who)) as nursery:
+            nursery.start_soon(partial(self._watch, standby=standby))
+            yield
+            nursery.cancel_scope.cancel()
+
+    async def _watch(self, *, standby: bool) -> None:
         while True:
             transactions, resets = self._transactions, self._resets
             await trio.sleep(_WATCH_INTERVAL)

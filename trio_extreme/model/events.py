@@ -16,8 +16,8 @@ from typing import Any, Final, Protocol, Self, TypeVar, overload
 from uuid import UUID
 
 from trio_extreme.errors import InvalidArgument, ProtocolError, refuse
-from trio_extreme.model.bodies import check_written, converter, to_json_value
-from trio_extreme.model.unreadable import raise_unreadable
+from trio_extreme.model.typed.bodies import check_written, converter, to_json_value
+from trio_extreme.model.typed.unreadable import raise_unreadable
 from trio_extreme.model.values import Position, utf8_size
 
 T = TypeVar("T")

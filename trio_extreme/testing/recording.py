@@ -9,8 +9,8 @@ from uuid import UUID
 from trio_extreme.client import validation
 from trio_extreme.engine.mailbox import Opened
 from trio_extreme.errors import InvalidArgument
-from trio_extreme.model.body_checks import is_body
 from trio_extreme.model.events import LINK_TYPE, YEAR_1, YEAR_1970, Event, LogEvent, NewEvent, PersistentEvent
+from trio_extreme.model.typed.body_checks import is_body
 from trio_extreme.model.values import Position
 from trio_extreme.reading.persistent_buffer import GroupConnection
 from trio_extreme.wire.schema import EventRecord, ResolvedEvent, ResolvedIndexedEvent

@@ -20,6 +20,7 @@ from trio_extreme.cli.moving.scavenge_status import NO_POINT, Pages, Reports
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import AccessDenied, ConnectFailed, OperationTimedOut, OutcomeUnknown
+from trio_extreme.model.backoff import backoff
 from trio_extreme.model.values import ScavengeResult, ScavengeStatus, is_integer
 from trio_extreme.net.waits import waiting_for
 
@@ -205,15 +206,14 @@ class _Scavenger:
 
     async def _wait_while_running(self, id: str) -> dict[str, Any] | None:
         """Return the report of a scavenge's end, or None as soon as it has ended without one."""
-        pause, blind_polls = _FIRST_POLL, count(1)
+        pauses, blind_polls = backoff(_FIRST_POLL, _LONGEST_POLL), count(1)
         while (report := await self._reports.end_of(id)) is None:
             current = None if self._pages is None else await self._pages.current()
             if current is None and next(blind_polls) % _POLLS_PER_REQUEST == 0:
                 current = await self._find_running(id)
             if current not in (None, id):
                 return None
-            await trio.sleep(pause)
-            pause = min(2 * pause, _LONGEST_POLL)
+            await trio.sleep(next(pauses))
         return report
 
     async def _find_running(self, ours: str) -> str:
@@ -228,12 +228,11 @@ class _Scavenger:
     async def _wait_for_late_report(self, id: str) -> dict[str, Any] | None:
         """Return the report of a scavenge that has ended, or else what the node remembers of it."""
         result = None if self._pages is None else await self._pages.result_of(id)
-        pause = _FIRST_POLL
+        pauses = backoff(_FIRST_POLL, _LONGEST_POLL)
         with waiting_for(f"the report of scavenge {id}, which has ended on {self._node}"):
             end = trio.current_time() + _LATE_REPORT
-            while (report := await self._reports.end_of(id)) is None and trio.current_time() < end:
-                await trio.sleep(pause)
-                pause = min(2 * pause, _LONGEST_POLL)
+            while (report := await self._reports.end_of(id)) is None and trio.current_time() < end:  # noqa: ASYNC110
+                await trio.sleep(next(pauses))
         if report is not None or result is None:
             return report
         # A node without any report of ours is behind its leader. It may lack deletes, and points that rule 1 counts on.

@@ -13,6 +13,7 @@ from math import inf
 import trio
 
 from trio_extreme.cli.shared.output import notice
+from trio_extreme.model.backoff import backoff
 from trio_extreme.net.waits import Describe
 
 _TICK = 0.25
@@ -28,7 +29,7 @@ _FIRST_REMINDER, _LONGEST_REMINDER = 60.0, 3600.0
 async def report_waits(sources: Sequence[Describe]) -> None:
     """Print what these functions describe, whenever a wait lasts. Runs until it is cancelled."""
     ages: dict[object, int] = {}
-    said, said_at, reminder = "", -inf, _FIRST_REMINDER
+    said, said_at, repeats = "", -inf, 0
     while True:
         await trio.sleep(_TICK)
         waits = dict(filter(None, [describe() for describe in sources]))
@@ -38,8 +39,9 @@ async def report_waits(sources: Sequence[Describe]) -> None:
             said, said_at = "", -inf
             continue
         text = "; and for ".join([*dict.fromkeys(lasting)][:_MOST_SHOWN])
+        reminder = next(backoff(_FIRST_REMINDER, _LONGEST_REMINDER, skip=repeats))
         if trio.current_time() >= said_at + (reminder if text == said else _BETWEEN_REASONS):
-            reminder = min(2 * reminder, _LONGEST_REMINDER) if text == said else _FIRST_REMINDER
+            repeats = repeats + 1 if text == said else 0
             said, said_at = text, trio.current_time()
             # A closed standard error must not end the command.
             with suppress(OSError):

@@ -1,1 +1,1 @@
-"""One listener, spread over tasks and replicas. `sharing.py` says who owns what, and `layouts.py` what is stored."""
+"""One listener, spread over tasks and replicas. `rebalancing.py` says who owns what, `layouts.py` what is stored."""

@@ -138,7 +138,7 @@ class Feeds:
         waits: Waits,
         on_answer: Callable[[], None],
     ) -> None:
-        #: No event after this checkpoint is taken. It is set while the partitions are being levelled.
+        #: No event after this checkpoint is taken. It is set while the partitions are being aligned.
         self.limit: Any = None
         self._nursery = nursery
         self._source = source

@@ -108,7 +108,7 @@ def parse_rows(rows: Mapping[int, str], stream: str, where: str) -> Stored | Non
     )
 
 
-def level_rows(layout: Layout, text: str) -> dict[int, str]:
+def aligned_rows(layout: Layout, text: str) -> dict[int, str]:
     """Return the rows of a layout whose partitions are all at one checkpoint."""
     return dict.fromkeys(range(layout.partitions), layout.prefix + text)
 

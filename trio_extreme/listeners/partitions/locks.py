@@ -2,20 +2,9 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
-from contextlib import suppress
-
-from trio_extreme.checkpoints.postgres_session import PostgresSession
-from trio_extreme.errors import CheckpointError
+from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.listeners.partitions.layouts import Layout
-from trio_extreme.listeners.partitions.sharing import Census
-
-_HOLDERS = """
-    SELECT CAST(classid AS bigint) << 32 | CAST(objid AS bigint), pid FROM pg_locks
-    WHERE locktype = 'advisory' AND granted AND objsubid = 1
-        AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
-"""
-_TERMINATE = "SELECT pg_terminate_backend(CAST(%s AS integer))"
+from trio_extreme.listeners.partitions.rebalancing import Census
 
 
 class Locks:
@@ -23,7 +12,7 @@ class Locks:
 
     def __init__(self, session: PostgresSession, asked: Layout, key_version: str) -> None:
         #: The server's process id for the connection, by which the others know this replica.
-        self.replica = 0
+        self.replica = session.connection.pid
         #: The partitions that this replica owns.
         self.owned: set[int] = set()
         self.is_halting = False
@@ -33,7 +22,6 @@ class Locks:
 
     async def announce(self) -> None:
         """Say what this replica asks for. It counts once it has joined."""
-        ((self.replica,),) = await self._session.query("SELECT pg_backend_pid()")
         for topic in (_key(self._key_version), _layout(self._asked)):
             await self._session.try_lock(self._name(topic), shared=True)
 
@@ -64,9 +52,7 @@ class Locks:
 
     async def take_census(self, stored: Layout) -> Census:
         """Return who holds which lock, and end the connections of replicas that are gone."""
-        session, by_key = self._session, defaultdict[int, set[int]](set)
-        for key, pid in await session.query(_HOLDERS):
-            by_key[key].add(pid)
+        session, by_key = self._session, await self._session.lock_holders()
 
         def holders(topic: str) -> set[int]:
             return by_key[session.key_of(self._name(topic))]
@@ -74,9 +60,7 @@ class Locks:
         replicas = by_key[session.key_of(session.name)]
         # A replica that froze in a pipeline or a COPY would keep its partition's row locked: no timeout runs there.
         for pid in holders("connection").difference(*(holders(_connection_of(each)) for each in replicas)):
-            # Another role's connection cannot be ended. If ours is lost, the next statement says so.
-            with suppress(CheckpointError):
-                await session.query(_TERMINATE, pid)
+            await session.terminate(pid)
         return Census(
             replicas=list(replicas),
             suited=list(replicas if stored.partitions == 1 else replicas & holders(_key(stored.key_version))),

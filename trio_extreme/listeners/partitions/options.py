@@ -8,11 +8,12 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from trio_extreme.checkpoints.postgres_session import PostgresSession
-from trio_extreme.checkpoints.postgres_store import PostgresStore
+from trio_extreme.checkpoints.sql.driver_store import DriverStore
+from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.checkpoints.texts import filter_mark, to_text
 from trio_extreme.errors import InvalidArgument, refuse
-from trio_extreme.listeners.delivery import Brake, Delivery, HandlerRunner
+from trio_extreme.listeners.control import StopSignal
+from trio_extreme.listeners.delivery import Delivery
 from trio_extreme.listeners.parking import is_parked_by
 from trio_extreme.listeners.partitions.layouts import KEY_VERSION, Layout, partition_of, stream_of
 from trio_extreme.listeners.source import Source
@@ -30,14 +31,14 @@ class Options:
 
     name: str
     source: Source
-    store: PostgresStore[Any]
+    store: DriverStore[Any]
     partitions: int
     key: Callable[[Event], object] | None
     key_version: str
     connections: int
     batch: int | None
-    #: Returns the objects that call the handler for one partition.
-    make_delivery: Callable[[TransactionalProgress, Brake], tuple[HandlerRunner, Delivery]]
+    #: Returns the delivery that calls the handler for one partition.
+    make_delivery: Callable[[TransactionalProgress, StopSignal], Delivery]
 
     @property
     def layout(self) -> Layout:
@@ -55,7 +56,7 @@ class Options:
 
     def open_session(self, *, is_concurrent: bool = False) -> AbstractAsyncContextManager[PostgresSession]:
         """Return a context manager for a new connection to the database, without any lock."""
-        return self.store._open_session(self.name, is_concurrent=is_concurrent)  # noqa: SLF001 - no part of the interface
+        return self.store._open(self.name, is_concurrent=is_concurrent)  # noqa: SLF001 - no part of the interface
 
     def router(self, layout: Layout) -> Callable[[Event], int]:
         """Return the function that gives an event's partition in a layout that suits the key."""
@@ -68,8 +69,8 @@ class Options:
         return stream_of(event) if is_parked_by(event, self.name) else self.key(event)
 
 
-def check_store(store: object) -> PostgresStore[Any]:
-    if not isinstance(store, PostgresStore) or not store._is_postgres:  # noqa: SLF001 - no part of the interface
+def check_store(store: object) -> DriverStore[Any]:
+    if not isinstance(store, DriverStore) or not store._database.is_postgres:  # noqa: SLF001 - no part of the interface
         raise InvalidArgument(
             f"partitions= needs the locks of PostgreSQL, and this {type(store).__name__} has none: use "
             "PostgresCheckpoints, or the store for SQLAlchemy or Django with a PostgreSQL database"

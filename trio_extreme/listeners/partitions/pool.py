@@ -10,9 +10,9 @@ from typing import cast
 import trio
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
-from trio_extreme.checkpoints.postgres_errors import code_of
-from trio_extreme.checkpoints.postgres_session import PostgresSession
-from trio_extreme.listeners.failures import Outage
+from trio_extreme.checkpoints.sql.errors import code_of
+from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
+from trio_extreme.listeners.retry_logging import Outage
 
 _REFUSAL_DELAY = 10.0
 """Seconds for which the pool makes do with one connection less, after one was refused."""

@@ -1,4 +1,4 @@
-"""The task of a listener with partitions. It follows the plan of `sharing.py`, four times a second."""
+"""The task of a listener with partitions. It follows the plan of `rebalancing.py`, four times a second."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from typing import Any
 import trio
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
-from trio_extreme.checkpoints.postgres_session import PostgresSession
+from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.listeners.control import Control
-from trio_extreme.listeners.failures import Outage
-from trio_extreme.listeners.partitions.changes import Levelling, change_layout, other_key_error, store_start
 from trio_extreme.listeners.partitions.feeds import MAX_EVENTS, Feeds
+from trio_extreme.listeners.partitions.layout_changes import Alignment, change_layout, other_key_error, store_start
 from trio_extreme.listeners.partitions.layouts import Layout, Stored
 from trio_extreme.listeners.partitions.locks import Locks
 from trio_extreme.listeners.partitions.options import Options
 from trio_extreme.listeners.partitions.pool import Pool
-from trio_extreme.listeners.partitions.sharing import Census, Plan, plan
-from trio_extreme.listeners.partitions.view import View
+from trio_extreme.listeners.partitions.rebalancing import Census, Plan, plan
+from trio_extreme.listeners.partitions.status import View
 from trio_extreme.listeners.partitions.worker import PartitionRow, Worker
+from trio_extreme.listeners.retry_logging import log_further_error
 from trio_extreme.listeners.stalls import Waits
 from trio_extreme.listeners.status import ListenerState
 from trio_extreme.net.nursery import open_first_error_nursery
@@ -28,19 +28,19 @@ from trio_extreme.net.nursery import open_first_error_nursery
 logger = logging.getLogger("trio_extreme.listeners")
 
 _INTERVAL = 0.25
-_DATABASE_DELAY = 0.5
 
 _LEAVING_TIME = 2.0
 """Seconds after which a partition that is still in its transaction stays, and another is released instead."""
 
 
 class Replica:
-    """Takes, runs and releases partitions. After the database was lost, it starts again from the stored rows."""
+    """Takes, runs and releases partitions."""
 
-    def __init__(self, options: Options, control: Control) -> None:
-        self.waits = Waits(f"listener {options.name!r}")
-        self.view = View(options, self.waits)
-        self.has_run = False
+    def __init__(self, options: Options, control: Control, waits: Waits) -> None:
+        self.waits = waits
+        self.view = View(options, control, waits)
+        #: A handler has ended the listener.
+        self.is_stopping = False
         #: This replica halts all others, and no partition runs. Or a listener without partitions has the name.
         self.is_quiet = False
         #: Tasks wait here for a change of `is_quiet` or of the state.
@@ -50,47 +50,16 @@ class Replica:
         self._control = control
         self._locks: Locks
         self._nursery: trio.Nursery
-        self._task_status: trio.TaskStatus[None] | None = None
-        self._is_due = trio.Event()
-        self._levelling = Levelling()
-        self._is_stopping = self._has_warned_of_deadlock = self._has_warned_of_key = False
+        self._alignment = Alignment()
+        self._has_warned_of_deadlock = self._has_warned_of_key = False
         # The wait that the last step found, for the log.
         self._obstacle: str | None = None
 
     def wake(self) -> None:
         """Take the next step at once."""
-        self._is_due.set()
+        self._control.changed.set()
 
-    async def run(self, task_status: trio.TaskStatus[None]) -> None:
-        self._task_status, self.has_run, self._is_stopping = task_status, True, False
-        self.view.watch.has_ended, self.view.state = False, ListenerState.WAITING
-        try:
-            async with self.waits.watched(), open_first_error_nursery(self._log_further_error) as nursery:
-                nursery.start_soon(self.view.watch_lag)
-                await self._connect_and_work()
-                nursery.cancel_scope.cancel()
-        finally:
-            self.view.watch.end()
-            self._set_state(ListenerState.STOPPED)
-
-    async def _connect_and_work(self) -> None:
-        options, outage = self._options, Outage(self.waits.who, "its database")
-        while True:
-            opening = options.open_session()
-            try:
-                async with self.waits.around(opening, "its store to connect", "its store to disconnect") as session:
-                    await self._work(session)
-            except DatabaseUnavailable as error:
-                if self.view.state is not ListenerState.OFFLINE:
-                    outage.end()
-                outage.note(error)
-                self.view.last_error = error
-                self._set_state(ListenerState.OFFLINE)
-            else:
-                return
-            await trio.sleep(_DATABASE_DELAY)
-
-    async def _work(self, session: PostgresSession) -> None:
+    async def work(self, session: PostgresSession) -> None:
         options = self._options
         self._locks = Locks(session, options.layout, options.key_version)
         open_session = partial(options.open_session, is_concurrent=True)
@@ -115,19 +84,19 @@ class Replica:
         while not await self._locks.try_join():
             await self.view.watch.look()
             self._obstacle = "the replica without partitions to end" if self.view.has_lag else None
-            self._set_state(ListenerState.WAITING, is_quiet=True)
-            self._report_started()
+            self.set_state(ListenerState.WAITING, is_quiet=True)
+            self._control.report_started()
             await trio.sleep(_INTERVAL)
         self.is_quiet, self._control.is_working, self._obstacle = False, True, None
         self.view.feeds = None
 
     async def _share(self) -> None:
-        while not self._is_stopping or self.view.workers:
-            self._is_due = trio.Event()
+        while not self.is_stopping or self.view.workers:
+            self._control.changed = trio.Event()
             with self.waits.of("its database, or the server, to answer while it shares the partitions"):
                 await self._step()
             with trio.move_on_after(_INTERVAL):
-                await self._is_due.wait()
+                await self._control.changed.wait()
 
     async def _step(self) -> None:
         options, locks, view = self._options, self._locks, self.view
@@ -141,14 +110,14 @@ class Replica:
             return
         feeds = self._enter(stored.layout)
         census = await locks.take_census(stored.layout)
-        todo = Plan(0) if self._is_stopping else plan(locks.replica, options.layout, stored.layout, census)
+        todo = Plan(0) if self.is_stopping else plan(locks.replica, options.layout, stored.layout, census)
         numbers = set(range(stored.layout.partitions))
         if todo.change is not None and locks.owned >= numbers:
             feeds.limit = self._limit(stored)
             if await self._try_change(stored, todo.change):
                 return
         else:
-            feeds.limit, self._levelling = None, Levelling()
+            feeds.limit, self._alignment = None, Alignment()
         if await self._take(todo.share, numbers - census.owned):
             # They start after the next look, together with any that wait already, and so share a feed.
             self.wake()
@@ -162,7 +131,7 @@ class Replica:
         view, locks = self.view, self._locks
         view.sample()
         state = ListenerState.PAUSED if census.is_halted else ListenerState.WAITING
-        self._set_state(
+        self.set_state(
             state if self._control.intervention is None else ListenerState.PATCHING,
             is_quiet=locks.is_halting and not (census.owned or view.workers),
         )
@@ -170,18 +139,13 @@ class Replica:
         if not layout.suits(self._options.key_version):
             self._obstacle = f"a replica with key_version={layout.key_version!r} to level the partitions"
         elif not locks.owned:
-            self._report_started()
+            self._control.report_started()
         if census.is_halted and view.has_lag:
             self._obstacle = "resume(), or the end of a patch, in this replica or another; events are left"
 
-    def _set_state(self, state: ListenerState, *, is_quiet: bool = False) -> None:
-        self.view.state, self.is_quiet = state, is_quiet
+    def set_state(self, state: ListenerState, *, is_quiet: bool = False) -> None:
+        self._control.state, self.is_quiet = state, is_quiet
         self.changed.unpark_all()
-
-    def _report_started(self) -> None:
-        if self._task_status is not None:
-            self._task_status.started()
-            self._task_status = None
 
     # --- the layout
 
@@ -200,27 +164,27 @@ class Replica:
             router,
             max_events=max_events,
             waits=self.waits,
-            on_answer=self._report_started,
+            on_answer=self._control.report_started,
         )
         view.feeds = layout, feeds
         return feeds
 
     def _limit(self, stored: Stored) -> Any:
         """Return the checkpoint at which the partitions are to meet, or None while one of them is stuck."""
-        if not self._levelling.should_wait(min(self.view.places(stored)), trio.current_time()):
+        if not self._alignment.should_wait(min(self.view.places(stored)), trio.current_time()):
             return None
         taken = [worker.taken for worker in self.view.workers.values() if worker.taken is not None]
         return max([*stored.checkpoints, *taken])
 
     async def _try_change(self, stored: Stored, layout: Layout) -> bool:
-        """Change the layout if the partitions are level. Return whether they were."""
+        """Change the layout if the partitions are aligned. Return whether they were."""
         options = self._options
         if await self.view.has_reached(stored, max(stored.checkpoints), asks_server=True):
             await change_layout(options, self.pool, stored, layout)
             self.wake()
             return True
         if not stored.layout.suits(options.key_version) and options.source.conn.is_connected:
-            if self._task_status is not None:
+            if self._control.task_status is not None:
                 raise other_key_error(options, stored.layout)
             # A replica with the stored key may be about to connect again.
             if not self._has_warned_of_key:
@@ -242,13 +206,13 @@ class Replica:
         """Run as many of the owned partitions as the share allows, and release the others."""
         workers, now = self.view.workers, trio.current_time()
         staying = [worker for worker in workers.values() if now - worker.leaving_since > _LEAVING_TIME]
-        active = [worker for worker in workers.values() if not worker.brake.pulled]
+        active = [worker for worker in workers.values() if not worker.stop_signal.is_set]
         # A slow partition would keep the other replica waiting.
         for worker in sorted(active, key=lambda each: each.waiting, reverse=True)[max(0, share - len(staying)) :]:
             worker.leave()
         room = share - len(workers)
         for number in sorted(self._locks.owned - workers.keys()):
-            if room <= 0 or number >= layout.partitions or self._is_stopping:
+            if room <= 0 or number >= layout.partitions or self.is_stopping:
                 await self._locks.release(number)
                 self.wake()
                 continue
@@ -264,8 +228,8 @@ class Replica:
         finally:
             self.view.retire(worker)
             self.wake()
-            if worker.brake.stopped:
-                self._is_stopping = True
+            if worker.stop_signal.is_final:
+                self.is_stopping = True
                 for other in self.view.workers.values():
                     other.leave()
 
@@ -281,4 +245,4 @@ class Replica:
 
     def _log_further_error(self, error: Exception) -> None:
         if not isinstance(error, DatabaseUnavailable):
-            logger.error("%s also failed with %s", self.waits.who, type(error).__name__)
+            log_further_error(self.waits.who, error)

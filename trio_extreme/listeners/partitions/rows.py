@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from typing import NoReturn
@@ -10,22 +9,9 @@ from typing import NoReturn
 import trio
 
 from trio_extreme.checkpoints.base import CheckpointMoved, DatabaseUnavailable
-from trio_extreme.checkpoints.postgres_session import PostgresSession
+from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.partitions.layouts import Stored, parse_rows, row_name, row_prefix
-
-_SELECT = """
-    SELECT name, checkpoint FROM {} WHERE (name = %s OR starts_with(name, %s)) AND tableoid = {} ORDER BY name
-"""
-# A row that does not exist cannot be locked.
-_LOCK_FIRST = """
-    INSERT INTO {} (name, checkpoint) VALUES (%s, '') ON CONFLICT (name) DO UPDATE SET name = excluded.name
-    RETURNING name
-"""
-_WRITE = """
-    INSERT INTO {} (name, checkpoint) SELECT * FROM json_each_text(CAST(CAST(%s AS text) AS json))
-    ON CONFLICT (name) DO UPDATE SET checkpoint = excluded.checkpoint RETURNING name
-"""
 
 _LOAD_DELAY = 0.01
 """Seconds between two loads at least."""
@@ -55,18 +41,15 @@ async def load_rows(session: PostgresSession, stream: str, where: str) -> Stored
 
 async def replace_rows(session: PostgresSession, rows: Mapping[int, str]) -> dict[int, str]:
     """Replace all rows in the open transaction, and return the former ones. It waits for their own transactions."""
-    # Only the holder of the first row adds others, so the next statement finds them all.
-    await session.query(_LOCK_FIRST.format(session.table), session.name)
-    former = await _select(session, "FOR UPDATE")
-    texts = {row_name(session.name, number): rows.get(number, "") for number in {*former, *rows}}
-    await session.query(_WRITE.format(session.table), json.dumps(texts))
+    former = await _select(session, locks=True)
+    await session.overwrite_many({row_name(session.name, number): rows.get(number, "") for number in {*former, *rows}})
     return former
 
 
-async def _select(session: PostgresSession, locking: str = "") -> dict[int, str]:
+async def _select(session: PostgresSession, *, locks: bool = False) -> dict[int, str]:
     """Return the text of each partition whose row is not empty."""
     name, prefix = session.name, row_prefix(session.name)
-    found = await session.query(_SELECT.format(session.table, session.table_id) + locking, name, prefix)
+    found = (await session.load_many(prefix, locks=locks)).items()
     numbered = (("0" if row == name else row.removeprefix(prefix), text) for row, text in found)
     return {int(number): text for number, text in numbered if text and number.isdecimal()}
 

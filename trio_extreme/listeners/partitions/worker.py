@@ -5,31 +5,28 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
-from functools import partial
 from math import inf
 from typing import Any
 
 import trio
 
 from trio_extreme.checkpoints.base import CheckpointMoved, DatabaseUnavailable
-from trio_extreme.checkpoints.sql import Move
+from trio_extreme.checkpoints.sql.session import Move
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
-from trio_extreme.listeners.delivery import Brake
-from trio_extreme.listeners.failures import Outage
+from trio_extreme.listeners.control import StopSignal
 from trio_extreme.listeners.partitions.feeds import Feeds, Queue, index_after
 from trio_extreme.listeners.partitions.layouts import Layout, row_name
 from trio_extreme.listeners.partitions.options import Options
 from trio_extreme.listeners.partitions.pool import Pool, is_deadlock
 from trio_extreme.listeners.partitions.rows import RowWatch
+from trio_extreme.listeners.retry_logging import Outage
+from trio_extreme.listeners.runner import DATABASE_DELAY
 from trio_extreme.listeners.status import ListenerState
 from trio_extreme.listeners.transactions import TransactionalProgress
 from trio_extreme.model.events import Event
-from trio_extreme.net.nursery import open_first_error_nursery
 
 _IDLE_TIME = 1.0
 """Seconds without an event after which a partition moves its checkpoint past the events of the others."""
-
-_DATABASE_DELAY = 0.5
 
 _EVENTS_AT_ONCE = 16
 """How many events are taken from the queue at a time, without `batch`."""
@@ -76,13 +73,14 @@ class PartitionRow(TransactionalCheckpoints[Any]):
 
 
 class Worker:
-    """Handles the events of one partition until its brake is pulled. Any thread may read its properties."""
+    """Handles the events of one partition until its stop signal is set. Any thread may read its properties."""
 
     def __init__(self, row: PartitionRow, feeds: Feeds, on_deadlock: Callable[[], None]) -> None:
         self.layout, self.number = row.layout, row.number
-        self.brake = Brake()
+        self.stop_signal = StopSignal()
         self.progress = row.new_progress()
-        self.runner, self._delivery = row.options.make_delivery(self.progress, self.brake)
+        self._delivery = row.options.make_delivery(self.progress, self.stop_signal)
+        self.handler = self._delivery.handler
         self.task: trio.lowlevel.Task | None = None
         #: When it was asked to leave.
         self.leaving_since = inf
@@ -97,7 +95,7 @@ class Worker:
     def leave(self) -> None:
         """End after the current transaction."""
         self.leaving_since = min(self.leaving_since, trio.current_time())
-        self.brake.pull()
+        self.stop_signal.set()
 
     @property
     def taken(self) -> Any:
@@ -135,7 +133,7 @@ class Worker:
         progress = self.progress
         outage, stored = Outage(progress.waits.who, "its database"), None
         async with progress.waits.watched():
-            while not self.brake.pulled:
+            while not self.stop_signal.is_set:
                 try:
                     await self._load_and_work()
                 except CheckpointMoved:
@@ -145,14 +143,11 @@ class Worker:
                     if is_deadlock(error):
                         self._on_deadlock()
                     else:
-                        if progress.stored != stored:
-                            outage.end()
-                        outage.note(error)
-                    self.runner.last_error, stored, self._is_offline = error, progress.stored, True
+                        outage.note(error, is_new=progress.stored != stored)
+                    self.handler.last_error, stored, self._is_offline = error, progress.stored, True
                 else:
                     return
-                with self.brake.waiting():
-                    await trio.sleep(_DATABASE_DELAY)
+                await self.stop_signal.sleep(DATABASE_DELAY)
 
     async def _load_and_work(self) -> None:
         progress = self.progress
@@ -162,21 +157,19 @@ class Worker:
             progress.warn_of_other_filter()
         self._is_offline = False
         try:
-            async with open_first_error_nursery(self.runner.log_further_error) as nursery:
-                nursery.start_soon(partial(progress.watch, standby=True))
+            async with progress.watched(standby=True):
                 with self._feeds.open_queue(self.number, progress.checkpoint) as self._queue:
                     await self._work(self._queue)
-                nursery.cancel_scope.cancel()
         finally:
             self._queue, self._events = None, ()
 
     async def _work(self, queue: Queue) -> None:
-        while not self.brake.pulled:
+        while not self.stop_signal.is_set:
             self._events = self._feeds.take(queue, self._most)
             if self._events:
                 await self._delivery.deliver(self._events)
                 continue
-            with self.brake.waiting(trio.current_time() + _IDLE_TIME) as scope:
+            with self.stop_signal.waiting(trio.current_time() + _IDLE_TIME) as scope:
                 await queue.arrival.park()
             if scope.cancelled_caught:
                 await self._pass_foreign_events(queue)

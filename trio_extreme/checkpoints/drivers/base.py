@@ -1,0 +1,285 @@
+"""What a store needs of a driver: psycopg, SQLAlchemy or Django.
+
+The plain methods of a driver block. They run in a thread or, for async SQLAlchemy, in one of its greenlets on the
+caller's loop. So the logic of a session is written once, as blocking code, and Trio waits for it.
+"""
+
+from __future__ import annotations
+
+import socket
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from contextlib import suppress
+from enum import Enum, auto
+from functools import partial
+from math import inf
+from typing import Any, TypeVar, TypeVarTuple
+
+import trio
+
+from trio_extreme.checkpoints.base import DatabaseUnavailable
+from trio_extreme.checkpoints.drivers.callers import until_loop_runs
+from trio_extreme.checkpoints.drivers.jobs import Job, Start, start_in_thread
+from trio_extreme.checkpoints.sql.errors import Cause, classify, classify_login, code_of, first_line, is_operational
+from trio_extreme.checkpoints.sql.statements import Result
+from trio_extreme.errors import CheckpointError
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+CANCEL_TIME = 1.0
+"""Seconds for the server to cancel a statement, before the connection is cut, or to end a cancelled login."""
+_CANCEL_DELAY = 0.05
+
+_TIMEOUTS_PER_LOGIN = 3
+"""A login may try several hosts."""
+
+
+class Unreachable(DatabaseUnavailable):
+    """A login got no answer from the server."""
+
+
+class Status(Enum):
+    """The state of a transaction that the store has begun."""
+
+    OPEN = auto()
+    FAILED = auto()
+    #: The handler or its framework has rolled it back or committed it.
+    ENDED = auto()
+
+
+class Database(ABC):
+    """Makes connections. Its repr names the database, and never a password."""
+
+    #: The kind of database, as SQLAlchemy and Django name it.
+    dialect = "postgresql"
+    #: Where users correct the address.
+    source_of_address = "the dsn"
+    #: Whether a framework logs in. It sends statements too, and its driver's time limit is not the store's to set.
+    has_framework = False
+
+    def __init__(self, timeout: float) -> None:
+        self.timeout = timeout
+        self._has_connected = False
+
+    @property
+    def is_postgres(self) -> bool:
+        return self.dialect == "postgresql"
+
+    @property
+    def title(self) -> str:
+        return f"{'PostgreSQL' if self.is_postgres else 'the database'} ({self})"
+
+    async def connect(self, login: Job[Connection] | None = None) -> Connection:
+        """Connect. Raises `DatabaseUnavailable`, or `CheckpointError` if the first connection is refused for good."""
+        login = login or await self.begin_login()
+        began = trio.current_time()
+        try:
+            with trio.move_on_after(_TIMEOUTS_PER_LOGIN * self.timeout if self.has_framework else inf):
+                await login.done.wait()
+        except BaseException:
+            await _discard(login, began + CANCEL_TIME)  # noqa: ASYNC102 - it is shielded
+            raise
+        if login.done.is_set():
+            return login.result()
+        login.abandon(Connection.close_soon)
+        raise Unreachable(f"{self.title} cannot be reached: it does not answer the login")
+
+    async def begin_login(self) -> Job[Connection]:
+        """Find the address, and start to log in. Pass the result to `connect`."""
+        # A program whose loop is stalled must not take a lock.
+        await until_loop_runs()
+        log_in, start = await self._prepare_login()
+        return Job(partial(self._log_in, log_in), start)
+
+    def wrong_pool(self) -> CheckpointError:
+        """Return the error for a pool that is not in session mode."""
+        return CheckpointError(
+            f"{self.title} is behind a pool that shares sessions, such as PgBouncer in transaction mode, and a "
+            "listener needs its own for its lock: use the direct address of the database, or a pool in session mode"
+        )
+
+    @abstractmethod
+    async def _prepare_login(self) -> tuple[Callable[[], Connection], Start]:
+        """Return a blocking function that connects, and the way to run it."""
+
+    def _log_in(self, log_in: Callable[[], Connection]) -> Connection:
+        try:
+            connection = log_in()
+        except Exception as error:  # noqa: BLE001 - the engine or the backend may run any code of the user's
+            failure = self._explain(error)
+        else:
+            self._has_connected = True
+            return connection
+        # Outside the handler: the driver's error and its frames hold the password.
+        raise failure
+
+    def _explain(self, error: Exception) -> CheckpointError:
+        if not self._has_connected and classify(error, self.dialect, is_pooled=True) is Cause.SHARED_SESSION:
+            return self.wrong_pool()
+        is_known = is_operational(error) or bool(code_of(error))
+        # Any other text may quote the address.
+        reason = first_line(error) if is_known else f"connecting raised {type(error).__name__}"
+        if not self._has_connected and (not is_known or classify_login(error) is Cause.PERMANENT):
+            return CheckpointError(f"{self.title} refuses the connection: {reason}; check {self.source_of_address}")
+        is_silent = is_known and classify_login(error) is Cause.OPERATIONAL
+        return (Unreachable if is_silent else DatabaseUnavailable)(f"{self.title} cannot be reached: {reason}")
+
+
+class Connection(ABC):
+    """A connection of the store's own. It never goes to a pool of the program, and never reconnects."""
+
+    #: The errors that the store's own statements can raise.
+    errors: type[Exception] = Exception
+    #: Whether a rollback makes the driver forget its prepared statements.
+    forgets_plans = True
+
+    def __init__(self, database: Database, driver: Any, start: Start = start_in_thread) -> None:
+        self.database = database
+        #: The connection of psycopg, asyncpg or another driver.
+        self.driver = driver
+        #: Why the connection ended between two statements, if it did.
+        self.end_reason: str | None = None
+        #: Held during each call of `run`. A heartbeat of psycopg's own store does without it.
+        self.lock = trio.Lock()
+        #: When the last transaction began, by `time.monotonic`.
+        self.begun_at = -inf
+        #: The id of PostgreSQL's process for the session, once it was asked for.
+        self.pid = 0
+        self._pid_of_handshake = _pid_of(driver) if database.is_postgres else 0
+        self._start = start
+        # libpq closes its own descriptor in any thread, and the number may then belong to another file.
+        has_socket = database.is_postgres and hasattr(driver, "fileno")
+        self._socket = socket.socket(fileno=socket.dup(driver.fileno())) if has_socket else None
+
+    # --- in Trio's thread
+
+    async def run(self, function: Callable[[*Ts], T], *args: *Ts) -> T:
+        """Call a blocking function. Cancelling interrupts its statement, and waits until it has returned."""
+        await trio.lowlevel.checkpoint_if_cancelled()
+        return await self.wait_for(self.start(partial(function, *args)))
+
+    def start(self, function: Callable[[], T]) -> Job[T]:
+        return Job(function, self._start)
+
+    async def wait_for(self, job: Job[T]) -> T:
+        try:
+            await job.done.wait()
+        except BaseException:
+            with trio.CancelScope(shield=True):
+                await self.interrupt(job.done)
+            raise
+        return job.result()
+
+    async def interrupt(self, done: trio.Event) -> None:
+        """End the running statement, and wait for the end of its job."""
+        with trio.move_on_after(CANCEL_TIME):
+            # A request to cancel has no effect before its statement has arrived, so it is repeated.
+            while True:
+                with trio.move_on_after(_CANCEL_DELAY):
+                    await done.wait()
+                    return
+                await self._cancel()
+        self.cut("a statement could not be cancelled in time")
+        await done.wait()
+
+    async def _cancel(self) -> None:  # noqa: B027 - without it, a statement ends by itself or with the connection
+        """Ask the server to cancel the running statement, if the driver can."""
+
+    def cut(self, reason: str) -> None:
+        """Make every call that waits for the server fail. The server rolls back, and releases the locks."""
+        self.end_reason = self.end_reason or reason
+        if self._socket is not None:
+            with suppress(OSError):
+                self._socket.shutdown(socket.SHUT_RDWR)
+
+    def close_soon(self) -> None:
+        """Close a connection that nobody uses. Any thread may call this."""
+        with suppress(RuntimeError):
+            self._start(self._close_all)
+
+    async def close(self) -> None:
+        """Close the connection, even if this is cancelled."""
+        with trio.CancelScope(shield=True):
+            if self.lock.locked():
+                # Another listener of the store is loading through this connection, and the server may never answer.
+                self.cut("the connection was closed")
+            async with self.lock:
+                with suppress(DatabaseUnavailable):
+                    await self._finish_closing(self.start(self._close_all))
+
+    async def _finish_closing(self, closing: Job[None]) -> None:
+        with trio.move_on_after(CANCEL_TIME):
+            await closing.done.wait()
+            return
+        self.cut("the connection was closed")
+        await closing.done.wait()
+
+    @abstractmethod
+    async def heartbeat(self) -> bool:
+        """Send a statement that does nothing. Return False if that is impossible at the moment.
+
+        It may run beside a handler. It must not disturb that, and so sends nothing during a pipeline or a COPY.
+        """
+
+    @property
+    def is_pooled(self) -> bool:
+        """Whether a pool is, or may be, in between. It makes up the process id of the handshake."""
+        return self.pid != self._pid_of_handshake
+
+    @property
+    def is_lost(self) -> bool:
+        return self.end_reason is not None or self._is_closed()
+
+    # --- these block
+
+    def fetch(self, sql: str, *parameters: object) -> list[tuple[Any, ...]]:
+        return self.execute(sql, *parameters).rows
+
+    @abstractmethod
+    def execute(self, sql: str, *parameters: object) -> Result:
+        """Run a statement with `%s` for each parameter and `%%` for `%`. Outside a transaction, commit it."""
+
+    @abstractmethod
+    def begin(self) -> None: ...
+
+    @abstractmethod
+    def commit(self) -> None: ...
+
+    @abstractmethod
+    def roll_back(self) -> None: ...
+
+    @abstractmethod
+    def status(self) -> Status: ...
+
+    @abstractmethod
+    def _is_closed(self) -> bool:
+        """Return whether the driver has found the connection lost. This does not block."""
+
+    @abstractmethod
+    def _close(self) -> None: ...
+
+    def _close_all(self) -> None:
+        try:
+            self._close()
+        finally:
+            if self._socket is not None:
+                self._socket.close()
+
+
+async def _discard(login: Job[Connection], deadline: float) -> None:
+    """Close the connection of a login that nobody needs any more, without waiting for it beyond the deadline.
+
+    A driver's login cannot be interrupted. One that hangs is closed whenever it ends.
+    """
+    with trio.CancelScope(deadline=deadline, shield=True):
+        await login.done.wait()
+    if not login.done.is_set():
+        login.abandon(Connection.close_soon)
+        return
+    with suppress(CheckpointError):
+        await login.result().close()
+
+
+def _pid_of(driver: Any) -> int:
+    return int(driver.info.backend_pid if hasattr(driver, "info") else driver.get_server_pid())

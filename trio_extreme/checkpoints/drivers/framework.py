@@ -1,0 +1,145 @@
+"""Connections that a handler uses through its own framework, where the caller is, and not through the store.
+
+The store lends the connection for one transaction. It sees only the errors of the handler's statements, and sends its
+heartbeats past the framework, whose objects belong to the handler meanwhile.
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager, closing, nullcontext
+from typing import Any
+
+from trio_extreme.checkpoints.drivers.base import Connection, Status
+from trio_extreme.checkpoints.drivers.callers import Caller, find_caller
+from trio_extreme.checkpoints.sql.driver_session import DriverSession
+from trio_extreme.checkpoints.sql.errors import IN_FAILED_TRANSACTION, code_of
+from trio_extreme.checkpoints.sql.session import Access
+from trio_extreme.errors import InvalidArgument
+
+# libpq's numbers for the states of a transaction.
+_STATUSES = {0: Status.ENDED, 3: Status.FAILED}
+
+
+def require_api(module: str, user: str) -> Caller:
+    """Return the call that this task works for. Raises `InvalidArgument` unless it has come through this module."""
+    caller = find_caller()
+    if caller is None or caller.module != module:
+        actual = "trio_extreme" if caller is None else caller.module
+        raise InvalidArgument(f"{user} needs a {module}.Listener, not a {actual}.Listener; or use PostgresCheckpoints")
+    return caller
+
+
+class FrameworkConnection(Connection):
+    """A connection of a framework."""
+
+    #: The connection as PEP 249 describes it, which may wrap `driver`.
+    _dbapi: Any
+    #: Takes the errors of the handler's statements, while the handler has the connection.
+    _report: Callable[[BaseException], None] | None = None
+
+    def lend(self, report: Callable[[BaseException], None]) -> object:
+        """Return the handler's `db` for the transaction that has begun. `commit` and `roll_back` end the loan."""
+        self._report = report
+        return self._find_db()
+
+    def in_use(self) -> AbstractContextManager[object]:
+        """Return a context manager that lets the framework find this connection in the current thread."""
+        return nullcontext()
+
+    async def flush(self) -> None:
+        """Send the changes that the framework has only noted so far. It is awaited where the caller is."""
+
+    async def heartbeat(self) -> bool:
+        async with self.lock:
+            return await self.run(self._heartbeat)
+
+    def status(self) -> Status:
+        if not self.database.is_postgres:
+            return Status.OPEN if getattr(self.driver, "in_transaction", True) else Status.ENDED
+        if hasattr(self.driver, "info"):
+            return _STATUSES.get(self.driver.info.transaction_status, Status.OPEN)
+        if not self.driver.is_in_transaction():
+            return Status.ENDED
+        # asyncpg does not tell whether the transaction has failed.
+        try:
+            self._select_one()
+        except Exception as error:
+            if code_of(error) != IN_FAILED_TRANSACTION:
+                raise
+            return Status.FAILED
+        return Status.OPEN
+
+    @abstractmethod
+    def _find_db(self) -> object: ...
+
+    @abstractmethod
+    def _is_in_transaction(self) -> bool:
+        """Return whether the store has begun a transaction, and not yet ended it."""
+
+    def _refuse_if_lost(self) -> None:
+        # The framework would connect again, and go on without the lock.
+        if self.is_lost:
+            raise ConnectionError("the connection is lost")
+
+    def _heartbeat(self) -> bool:
+        if not self._is_in_transaction():
+            self.execute("SELECT 1")
+            return True
+        # In a pipeline, the heartbeat would receive the results of the handler's statements, and their errors.
+        if getattr(getattr(self.driver, "pgconn", None), "pipeline_status", None):
+            return False
+        try:
+            self._select_one()
+        except Exception as error:
+            if code_of(error) or self._is_closed():
+                raise
+            # The driver has refused to send it, as during a COPY.
+            return False
+        return True
+
+    def _select_one(self) -> None:
+        # The drivers let this wait for a statement of the handler.
+        with closing(self._dbapi.cursor()) as cursor:
+            cursor.execute("SELECT 1")
+
+
+class FrameworkTransaction(Access):
+    """Stands for the handler's `db` in Trio's thread. The faces give the handler `db` itself."""
+
+    __slots__ = ("_connection", "_lender", "caller", "db", "is_visited")
+
+    _begins_late = False
+
+    def __init__(self, session: DriverSession) -> None:
+        super().__init__(session)
+        caller = find_caller()
+        assert caller is not None
+        assert isinstance(session.connection, FrameworkConnection)
+        self.caller = caller
+        #: Whether the current code runs where the caller is.
+        self.is_visited = False
+        self._lender = session
+        self._connection = session.connection
+        #: What the handler gets, during a visit.
+        self.db: object = None
+
+    async def visit(self, function: Callable[[], Awaitable[object]]) -> object:
+        """Await a function where the caller is. It can call many handlers without changing threads."""
+
+        async def there() -> object:
+            with self._connection.in_use():
+                return await function()
+
+        self.db = self._connection.lend(self._lender.note_error)
+        self._lender.note_use()
+        self.is_visited = True
+        try:
+            return await self.caller.visit(there, is_concurrent=self._lender.is_concurrent)
+        finally:
+            self.is_visited = False
+
+    async def flush(self) -> None:
+        """Send the handler's changes, so that their errors count for its event and not for a later one."""
+        await self._connection.flush()

@@ -1,0 +1,247 @@
+"""The driver of `PostgresCheckpoints`: a blocking connection of psycopg, because its async one needs asyncio."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Generator, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
+from functools import partial
+from inspect import isawaitable
+from math import ceil
+from typing import Any, TypeAlias
+
+import psycopg
+import trio
+from psycopg.conninfo import conninfo_to_dict
+from psycopg.pq import TransactionStatus
+from psycopg.rows import tuple_row
+
+from trio_extreme.checkpoints.base import DatabaseUnavailable
+from trio_extreme.checkpoints.drivers import base
+from trio_extreme.checkpoints.drivers.base import CANCEL_TIME, Status
+from trio_extreme.checkpoints.drivers.callers import find_caller
+from trio_extreme.checkpoints.drivers.jobs import Job, Start, start_in_thread
+from trio_extreme.checkpoints.sql.errors import first_line
+from trio_extreme.checkpoints.sql.statements import Result
+from trio_extreme.errors import CheckpointError, InvalidArgument
+
+Steps: TypeAlias = Generator[int, int, None]
+"""The steps of statements. They yield the events of `selectors` to wait for, and get those that happened."""
+
+# libpq separates settings with spaces only, so it takes all of `host=db;password=…` for the host.
+_PASSWORD_INSIDE = re.compile(r"[;,&?]\s*(password|pwd)\s*=", re.IGNORECASE)
+
+_STATUSES = {TransactionStatus.IDLE: Status.ENDED, TransactionStatus.INERROR: Status.FAILED}
+
+
+class Database(base.Database):
+    """The address of a database, with a password that it never shows."""
+
+    #: Whether statements can run without a thread. None until a connection has tried it.
+    has_shortcut: bool | None = None
+    _get_dsn: Callable[[], Any] | None = None
+
+    def __init__(self, dsn: str | Callable[[], Any], timeout: float) -> None:
+        super().__init__(timeout)
+        self._parameters: dict[str, Any] = {}
+        if callable(dsn):
+            self._get_dsn = dsn
+        else:
+            self._parameters = self._with_defaults(dsn)
+
+    def __repr__(self) -> str:
+        shown = [key for key in ("service", "host", "port", "dbname") if key in self._parameters]
+        source = "of the PG* variables" if self._parameters else "of a function"
+        return " ".join(f"{key}={self._parameters[key]}" for key in shown) or source
+
+    def _with_defaults(self, dsn: str) -> dict[str, Any]:
+        # The kernel notices a host that has vanished. The connection string can override these.
+        defaults = {
+            "connect_timeout": ceil(self.timeout),
+            "tcp_user_timeout": round(self.timeout * 1000),
+            "fallback_application_name": "trio_extreme",
+        }
+        return defaults | _parse(dsn)
+
+    async def _prepare_login(self) -> tuple[Callable[[], Connection], Start]:
+        if self._get_dsn is not None:
+            dsn = await self._ask_for_dsn(self._get_dsn)
+            try:
+                self._parameters = self._with_defaults(dsn)
+            except InvalidArgument as error:
+                kind = DatabaseUnavailable if self._has_connected else CheckpointError
+                raise kind(f"the result of the function {error}") from None
+        return partial(self._connect, self._parameters), start_in_thread
+
+    async def _ask_for_dsn(self, get_dsn: Callable[[], Any]) -> Any:
+        try:
+            job = Job(get_dsn)
+            await job.done.wait()
+            dsn, caller = job.result(), find_caller()
+            if isawaitable(dsn):
+                dsn = await (dsn if caller is None or caller.loop is None else caller.visit(lambda: dsn))
+        except Exception as error:  # noqa: BLE001 - the source of passwords may come back too
+            name = type(error).__name__
+        else:
+            return dsn
+        # Outside the handler, and without the text: both may hold a password.
+        raise DatabaseUnavailable(f"{self.title} cannot be reached: the function dsn raised {name}")
+
+    def _connect(self, parameters: dict[str, Any]) -> Connection:
+        return Connection(self, psycopg.connect(autocommit=True, **parameters))
+
+    def _explain(self, error: Exception) -> CheckpointError:
+        if isinstance(error, psycopg.ProgrammingError):
+            return CheckpointError(f"{self.title} refuses the connection: {first_line(error)}; check the dsn")
+        return super()._explain(error)
+
+
+def _parse(dsn: str) -> dict[str, Any]:
+    parameters = None
+    # libpq's error quotes the text.
+    with suppress(psycopg.Error, UnicodeError):
+        parameters = conninfo_to_dict(dsn) if isinstance(dsn, str) else None
+    if parameters is None or _spills_password(dsn, parameters):
+        raise InvalidArgument(
+            "dsn must be a connection string such as 'postgresql://user:password@host/database', with @, / and % in "
+            "the password written as %40, %2F and %25, or 'host=… dbname=… user=…', with spaces and no semicolons; "
+            "it is not shown, because it may contain a password"
+        )
+    return parameters
+
+
+def _spills_password(dsn: str, parameters: dict[str, Any]) -> bool:
+    """Return whether libpq has taken a password, or a part of one, for a setting that messages show."""
+    if not re.fullmatch(r"[0-9,]*", parameters.get("port", "")):
+        return True
+    hosts = parameters.get("host", "").split(",")
+    if any(re.search("[;=]", host) for host in hosts if not host.startswith(("/", "@"))):
+        return True
+    if any(_PASSWORD_INSIDE.search(value) for key, value in parameters.items() if not key.endswith("password")):
+        return True
+    url = re.match(r"postgres(?:ql)?://(?:[^@/]*@)?([^?]*)", dsn)
+    return url is not None and "@" in url[1]
+
+
+class Connection(base.Connection):
+    """A connection in psycopg's autocommit mode."""
+
+    errors = psycopg.Error
+    database: Database
+    driver: psycopg.Connection[Any]
+
+    def __init__(self, database: Database, driver: psycopg.Connection[Any]) -> None:
+        super().__init__(database, driver)
+        # A handler may give the connection another row factory.
+        self._cursor = driver.cursor(row_factory=tuple_row)
+        self._block: AbstractContextManager[object] | None = None
+
+    async def until_readable(self) -> None:
+        assert self._socket is not None
+        await trio.lowlevel.wait_readable(self._socket)
+
+    async def heartbeat(self) -> bool:
+        return await self.run(self._heartbeat)
+
+    async def _cancel(self) -> None:
+        # It is waited for even if the statement ends meanwhile: it could hit the next one.
+        with suppress(DatabaseUnavailable):
+            await self.start(self._send_cancel).done.wait()
+
+    def execute(self, sql: Any, *parameters: object) -> Result:
+        cursor = self._cursor.execute(sql, parameters)
+        return Result([] if cursor.description is None else cursor.fetchall(), cursor.rowcount)
+
+    def begin(self) -> None:
+        # Inside this block, psycopg refuses the connection's `commit` and `rollback`.
+        block = self.driver.transaction()
+        with self._beginning(block):
+            block.__enter__()
+
+    @contextmanager
+    def _beginning(self, block: AbstractContextManager[object]) -> Iterator[None]:
+        try:
+            yield
+        except psycopg.Error as error:
+            # psycopg has counted the transaction all the same, and would refuse the next one.
+            self.cut(f"a transaction could not begin: {first_line(error)}")
+            raise
+        self._block = block
+
+    def commit(self) -> None:
+        self._end_block(None)
+        if self.driver.closed:
+            # On a connection that a heartbeat has found broken, psycopg ends the block without a COMMIT or an error.
+            raise psycopg.OperationalError("the connection is lost")
+
+    def roll_back(self) -> None:
+        self._end_block(psycopg.Rollback())
+        if self.status() is not Status.ENDED:
+            # psycopg only logs a rollback that fails.
+            self._cursor.execute("ROLLBACK")
+
+    def status(self) -> Status:
+        # Not in the middle of a heartbeat.
+        with self.driver.lock:
+            return self.status_while_locked()
+
+    def status_while_locked(self) -> Status:
+        return _STATUSES.get(TransactionStatus(self.driver.pgconn.transaction_status), Status.OPEN)
+
+    def _is_closed(self) -> bool:
+        return self.driver.closed
+
+    def _close(self) -> None:
+        self.driver.close()
+
+    def _heartbeat(self) -> bool:
+        # The lock waits for a statement of another thread.
+        with self.driver.lock:
+            server = self.driver.pgconn
+            # In a pipeline, the heartbeat would receive the results of the handler's statements, and their errors.
+            if server.pipeline_status or server.transaction_status == TransactionStatus.ACTIVE:
+                return False
+            # An empty statement works in a failed transaction too.
+            if message := server.exec_(b"").error_message:
+                raise psycopg.OperationalError(message.decode(errors="replace"))
+        return True
+
+    def _send_cancel(self) -> None:
+        with suppress(psycopg.Error):
+            self.driver.cancel_safe(timeout=2 * CANCEL_TIME)
+
+    def _end_block(self, error: Exception | None) -> None:
+        block, self._block = self._block, None
+        if block is not None:
+            block.__exit__(None if error is None else type(error), error, None)
+
+    # --- these need the driver's lock, and use private generators of psycopg, which each store tests first
+
+    def steps_to_begin(self) -> Steps:
+        block: Any = psycopg.Transaction(self.driver)
+        with self._beginning(block):
+            yield from block._enter_gen()  # noqa: SLF001 - as above
+
+    def steps_to_change(self, sql: str, *parameters: object) -> Generator[int, int, int]:
+        """Run a statement as `execute` does, and return how many rows it has changed."""
+        yield from steps_of(self._cursor, sql, parameters)
+        return self._cursor.rowcount
+
+    @property
+    def can_commit_in_steps(self) -> bool:
+        """Whether `steps_to_begin` has begun a transaction, and nothing has failed or ended it."""
+        is_open = self.driver.pgconn.transaction_status == TransactionStatus.INTRANS
+        return is_open and isinstance(self._block, psycopg.Transaction)
+
+    def steps_to_commit(self) -> Steps:
+        block: Any = self._block
+        # If psycopg lacks this, the block remains for `roll_back`.
+        steps = block._exit_gen(None, None, None)  # noqa: SLF001 - as above
+        self._block = None
+        yield from steps
+
+
+def steps_of(cursor: Any, sql: Any, parameters: Any) -> Steps:
+    """Return the generator that both of psycopg's own cursors drive. It is private, so each store tests it."""
+    steps: Steps = cursor._execute_gen(sql, parameters)  # noqa: SLF001 - as above
+    return steps

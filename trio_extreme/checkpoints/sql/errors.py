@@ -1,0 +1,179 @@
+"""Classifies the errors of databases: which are transient, and which are the fault of an event. It does no I/O.
+
+The functions use the database's own codes, so they accept the errors of any driver, also inside those of a framework.
+"""
+
+from __future__ import annotations
+
+import re
+from enum import Enum, auto
+
+IN_FAILED_TRANSACTION = "25P02"
+NO_PRIVILEGE = "42501"
+NO_TABLE = "42P01"
+
+_OF_DATABASE = ("08", "25006", "25P03", "25P04", "40", "53", "57P", "58")
+"""A lost connection, a server that has become read-only, a session or transaction that timed out, a deadlock or a
+serialization failure, no disk or memory, a shutdown, an I/O error."""
+
+_OF_STATEMENT = ("55P03", "57014", "72000", "HV00N")
+"""A lock that was not granted in time, a statement that timed out or that an operator cancelled, a snapshot that has
+become too old, a foreign server that is away. 55006 (object in use) is left out: the session itself may be the user."""
+
+_WRONG_TYPE = ("22000", "42804", "42883")
+"""A mistake, or a statement whose parameters were prepared for the type that a column had before. asyncpg reports the
+first code when it cannot convert a parameter."""
+
+_OF_POOL = ("26000", "42P05")
+"""A prepared statement that is missing, or that exists already."""
+
+# These have only the code for internal errors, and PostgreSQL never translates them.
+_RACE_WITH_DDL = re.compile(
+    r"tuple concurrently (updated|deleted)|could not open relation with OID|cache lookup failed"
+)
+
+# asyncpg's own errors have no code: a type has changed, or a heartbeat had the connection.
+_OF_ASYNCPG = re.compile(r"unexpected (number of attributes|data type) of composite|.*another operation is in progress")
+
+# libpq reports no code for a failed attempt to connect. A server that speaks another language is waited for instead.
+_REFUSED = re.compile(
+    r"authentication failed|no password supplied|pg_hba\.conf|(database|role) \".*\" does not exist"
+    r"|no such database|unsupported startup parameter"  # PgBouncer's
+)
+
+# In every language, libpq puts a colon and two spaces between the server's severity and its message.
+_ANSWERED = re.compile(r"\w:  \S|no password supplied")
+
+_FRAMEWORKS = ("django", "sqlalchemy")
+
+# These are numbers, so that programs without SQLite need not import it.
+_SQLITE_LOCKED = (5, 6)
+"""BUSY and LOCKED."""
+_SQLITE_FILE_FAILED = (8, 10, 11, 13, 14, 26)
+"""READONLY, IOERR, CORRUPT, FULL, CANTOPEN and NOTADB."""
+
+
+class Cause(Enum):
+    """Why a statement has failed."""
+
+    #: The statement or its data is wrong.
+    STATEMENT = auto()
+    #: The whole transaction must be retried.
+    OUTAGE = auto()
+    #: Only the statement has failed, and may succeed later. A handler can roll back to a savepoint.
+    CONTENTION = auto()
+    #: The statement is wrong, or was prepared before a migration changed the type of a column.
+    STALE_PLAN = auto()
+    #: The error's class blames the connection, but its code does not. The data of an event can cause that too.
+    OPERATIONAL = auto()
+    #: The database cannot be used until somebody repairs it, or its configuration.
+    PERMANENT = auto()
+    #: A pool gives the server's session to other clients too.
+    SHARED_SESSION = auto()
+
+    @property
+    def is_transient(self) -> bool:
+        """Whether one of the store's own statements may succeed later."""
+        return self in (Cause.OUTAGE, Cause.CONTENTION, Cause.OPERATIONAL)
+
+    @property
+    def fails_transaction(self) -> bool:
+        """Whether the transaction has failed even if the handler catches the error, and no event is to blame."""
+        return self in (Cause.OUTAGE, Cause.PERMANENT, Cause.SHARED_SESSION)
+
+
+def classify(error: BaseException, dialect: str, *, is_pooled: bool = False) -> Cause:
+    """Return the cause of an error in a database, which `dialect` names as SQLAlchemy and Django do."""
+    error = unwrap(error)
+    if dialect == "postgresql":
+        return Cause.SHARED_SESSION if is_pooled and _is_sign_of_shared_session(error) else _classify_postgres(error)
+    if _package(error) == "sqlite3":
+        return _classify_sqlite(error)
+    return Cause.OUTAGE if is_operational(error) else Cause.STATEMENT
+
+
+def classify_login(error: BaseException) -> Cause:
+    """Return why a login has failed. OUTAGE means that the server has answered, and OPERATIONAL that it has not."""
+    if _REFUSED.search(first_line(error)):
+        return Cause.PERMANENT
+    return Cause.OUTAGE if code_of(error) or _ANSWERED.search(str(unwrap(error))) else Cause.OPERATIONAL
+
+
+def _classify_postgres(error: BaseException) -> Cause:
+    code = code_of(error)
+    if code.startswith(_OF_DATABASE):
+        return Cause.OUTAGE
+    if code in _OF_STATEMENT or _has_raced(error, code):
+        return Cause.CONTENTION
+    if code in _WRONG_TYPE:
+        return Cause.STALE_PLAN
+    return Cause.OPERATIONAL if is_operational(error) else Cause.STATEMENT
+
+
+def _has_raced(error: BaseException, code: str) -> bool:
+    """Return whether a migration or a heartbeat has interfered with a statement. No code of its own says so."""
+    if not code:
+        return _package(error) == "asyncpg" and _OF_ASYNCPG.match(str(error)) is not None
+    if code == "0A000":
+        # "cached plan must not change result type" shares its code with all features that are not supported.
+        return _source_function(error) == "RevalidateCachedQuery"
+    return code == "XX000" and _RACE_WITH_DDL.match(str(error)) is not None
+
+
+def _classify_sqlite(error: BaseException) -> Cause:
+    # Not by its class: SQLite's OperationalError also stands for a missing table.
+    if sqlite_code_of(error) in _SQLITE_FILE_FAILED or "same thread" in str(error):
+        return Cause.PERMANENT
+    return Cause.OUTAGE if sqlite_code_of(error) in _SQLITE_LOCKED else Cause.STATEMENT
+
+
+def unwrap(error: BaseException) -> BaseException:
+    """Return the driver's error inside one of SQLAlchemy or Django, or else this one."""
+    while _package(error) in _FRAMEWORKS and error.__cause__ is not None:
+        error = error.__cause__
+    return error
+
+
+def leaves_of(error: BaseException) -> list[BaseException]:
+    """Return the errors in a group, or else this one."""
+    if isinstance(error, BaseExceptionGroup):
+        return [leaf for each in error.exceptions for leaf in leaves_of(each)]
+    return [error]
+
+
+def code_of(error: BaseException) -> str:
+    """Return the SQLSTATE of an error, or an empty text."""
+    error = unwrap(error)
+    return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None) or ""
+
+
+def sqlite_code_of(error: BaseException) -> int:
+    """Return SQLite's primary result code, or 0 for an error that Python raised."""
+    return getattr(error, "sqlite_errorcode", 0) & 0xFF
+
+
+def first_line(error: BaseException) -> str:
+    """Return an error's message without the details, which may quote the data of events."""
+    error = unwrap(error)
+    return str(error).partition("\n")[0] or type(error).__name__
+
+
+def is_operational(error: BaseException) -> bool:
+    """Return whether the class of an error blames the connection or the server."""
+    # Each driver has its own classes, with the names of PEP 249.
+    names = {kind.__name__ for kind in type(unwrap(error)).__mro__}
+    return not names.isdisjoint(("OperationalError", "InterfaceError", "OSError"))
+
+
+def _is_sign_of_shared_session(error: BaseException) -> bool:
+    """Return whether an error shows, behind a pool, that the server's session is not ours alone."""
+    return code_of(error) in _OF_POOL or "statement pooling mode" in first_line(error)
+
+
+def _source_function(error: BaseException) -> str | None:
+    details = getattr(error, "diag", None)
+    return getattr(error, "server_source_function", None) if details is None else details.source_function
+
+
+def _package(error: BaseException) -> str:
+    return type(error).__module__.partition(".")[0]

@@ -1,0 +1,152 @@
+"""Checks that PostgreSQL is there, that this program is running, and that its session is not shared.
+
+The kernel of a frozen process still answers keepalives, so the server has to end sessions that send no statement, and a
+healthy process has to send heartbeats. Only a second connection can tell a slow statement from a silent server.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from time import monotonic
+from typing import Any
+from uuid import uuid4
+
+import trio
+
+from trio_extreme.checkpoints.drivers.base import Connection, Unreachable
+from trio_extreme.checkpoints.drivers.callers import find_loop, until_loop_runs
+from trio_extreme.checkpoints.sql.errors import IN_FAILED_TRANSACTION, code_of, first_line
+from trio_extreme.errors import CheckpointError
+
+_HEARTBEATS_PER_TIMEOUT = 4
+_HEARTBEAT_DELAY = 0.05
+"""Seconds after which a heartbeat that could not be sent is tried again."""
+
+_LOOP_INTERVAL = 0.5
+"""Seconds between two looks at asyncio's loop."""
+
+_PROBES = 5
+_PROBE_TIME = 1.0
+"""Seconds for a second connection through a pool. One that keeps sessions makes it wait if all of them are taken."""
+
+
+class Heartbeat:
+    """The heartbeats and other checks of one connection."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._database = connection.database
+        self._interval = connection.database.timeout / _HEARTBEATS_PER_TIMEOUT
+
+    async def shares_its_session(self) -> bool:
+        """Return whether a pool moves this connection between the server's sessions, or gives ours to another client.
+
+        A pool does not tell its mode. This only reads, so it leaves nothing in the sessions.
+        """
+        self._connection.pid = await self._ask_for_pid()
+        if not self._connection.is_pooled:
+            return False
+        other = None
+        try:
+            with trio.move_on_after(_PROBE_TIME), suppress(CheckpointError):
+                other = await self._database.connect()
+            for _ in range(_PROBES):
+                if other is not None and await _fetch_soon(other, _pid_query(), _PROBE_TIME) == [
+                    (self._connection.pid,)
+                ]:
+                    return True
+                # Twice, or a pool that takes turns with two sessions would give each client the same one every time.
+                if {await self._ask_for_pid() for _ in range(2)} != {self._connection.pid}:
+                    return True
+            return False
+        finally:
+            if other is not None:
+                await other.close()  # noqa: ASYNC102 - it is shielded
+
+    async def keep_alive(self) -> None:
+        """Show the server that this process is not frozen, and cut the connection if the server is."""
+        connection = self._connection
+        while connection.end_reason is None:
+            await trio.sleep(self._interval)
+            # The beginning of a transaction is as good as a heartbeat.
+            while (left := connection.begun_at + self._interval - monotonic()) > 0:  # noqa: ASYNC110 - a timer
+                await trio.sleep(left)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._cut_if_server_is_gone)
+                await self._send()
+                nursery.cancel_scope.cancel()
+
+    async def cut_if_loop_stalls(self) -> None:
+        """Give up the locks if asyncio's loop, which runs the handlers, is stuck while Trio's thread goes on."""
+        while find_loop() is not None and self._connection.end_reason is None:
+            await trio.sleep(_LOOP_INTERVAL)
+            with trio.move_on_after(self._database.timeout) as scope:
+                await until_loop_runs()
+            if scope.cancelled_caught:
+                self._connection.cut(
+                    f"asyncio's loop stood still for {self._database.timeout:g} seconds, so the store gave up its "
+                    "session; move blocking calls to a thread, or raise the store's timeout"
+                )
+
+    async def _ask_for_pid(self) -> int:
+        async with self._connection.lock:
+            ((pid,),) = await self._connection.run(self._connection.fetch, _pid_query())
+        return int(pid)
+
+    async def _send(self) -> None:
+        try:
+            while not await self._connection.heartbeat():  # noqa: ASYNC110 - the end of a pipeline has no event
+                await trio.sleep(_HEARTBEAT_DELAY)
+        except Exception as error:  # noqa: BLE001 - the session raises it, as its reason to end
+            # The error may have ended the handler's transaction, so nobody may go on as if nothing had happened.
+            if code_of(error) != IN_FAILED_TRANSACTION:
+                self._connection.cut(first_line(error))
+
+    async def _cut_if_server_is_gone(self) -> None:
+        await trio.sleep(self._interval)
+        while await self._may_be_there():  # noqa: ASYNC110 - only asking shows it
+            await trio.sleep(self._interval)
+        self._connection.cut("the server does not answer")
+
+    async def _may_be_there(self) -> bool:
+        """Return False if the server is silent, or no longer has our session. A server that refuses is alive."""
+        deadline, other = 0.0, None
+        try:
+            login = await self._database.begin_login()
+            deadline = trio.current_time() + self._database.timeout
+            with trio.move_on_at(deadline):
+                other = await self._database.connect(login)
+        except CheckpointError as error:
+            return not isinstance(error, Unreachable)
+        if other is None:
+            # In a full pool, a framework's first statements wait.
+            return self._database.has_framework and self._connection.is_pooled and bool(self._connection.pid)
+        try:
+            sql = f"SELECT pid FROM pg_stat_activity WHERE pid = {self._connection.pid}"  # noqa: S608 - a number
+            rows = await _fetch_soon(other, sql, deadline - trio.current_time())
+        finally:
+            await other.close()  # noqa: ASYNC102 - it is shielded
+        # A full pool accepts the login, and then lets the statement wait or refuses it.
+        return self._connection.is_pooled if rows is None else bool(rows) or not self._connection.pid
+
+
+def _pid_query() -> str:
+    # psycopg would prepare a text that it has seen several times, in a session that may not be ours.
+    return f"SELECT pg_backend_pid() /* {uuid4()} */"
+
+
+async def _fetch_soon(connection: Connection, sql: str, seconds: float) -> list[tuple[Any, ...]] | None:
+    """Return the rows of a query, or None if it fails or takes too long, which ends the connection."""
+    with suppress(CheckpointError, connection.errors):
+        job = connection.start(partial(connection.fetch, sql))
+        try:
+            with trio.move_on_after(max(seconds, 0)):
+                await job.done.wait()
+        finally:
+            if not job.done.is_set():
+                connection.cut("the pool is full")
+                with trio.CancelScope(shield=True):
+                    await job.done.wait()
+        return job.result()
+    return None

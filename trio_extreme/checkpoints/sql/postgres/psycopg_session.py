@@ -1,0 +1,221 @@
+"""The session of `PostgresCheckpoints`. It runs a transaction of single statements without a thread.
+
+Changing threads twice costs more than a short statement. So Trio takes the steps of private generators of psycopg. If
+a version lacks one, each statement gets a thread.
+
+After a cancellation, a thread takes the remaining steps. So the steps themselves note a beginning or a commit.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from selectors import EVENT_READ
+from time import monotonic
+from typing import Any, TypeVar, cast
+
+import psycopg
+import trio
+from psycopg.rows import tuple_row
+
+from trio_extreme.checkpoints.base import CheckpointMoved
+from trio_extreme.checkpoints.drivers.base import Status
+from trio_extreme.checkpoints.drivers.jobs import Job
+from trio_extreme.checkpoints.drivers.psycopg import Connection, Steps, steps_of
+from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
+from trio_extreme.checkpoints.sql.session import Move, State, Statement
+
+logger = logging.getLogger("trio_extreme.listeners")
+
+T = TypeVar("T")
+
+_MANY_ROWS = 1000
+"""A larger result is converted in a thread, so that other tasks can run."""
+
+
+class PsycopgSession(PostgresSession):
+    """Runs the statements that a handler gives to its `PostgresTransaction`."""
+
+    connection: Connection
+    _handlers_cursor: psycopg.Cursor[Any] | None = None
+
+    async def _run_in_transaction(self, function: Callable[[Any], T]) -> T:
+        await self._acquire()
+        try:
+            if not isinstance(function, Statement):
+                # The function may change the connection's adapters or factories, which a cursor copies.
+                self._handlers_cursor = None
+            elif self._state is State.BEGUN or await self._try_begin():
+                cursor = self._handlers_cursor = self._handlers_cursor or self.connection.driver.cursor()
+                status = await self._try_execute(cursor, function.sql, function.parameters)
+                if status is not None:
+                    self._refuse_ended(status)
+                    if cursor.rowcount <= _MANY_ROWS:
+                        return cast("T", function.read(cursor))
+                    self._handlers_cursor = None
+                    return cast("T", await self.connection.run(function.read, cursor))
+            return await self.connection.run(self._begin_and_call, function)
+        except Exception as error:
+            # A function may raise an error of its own from that of its statement.
+            is_wrapped = not isinstance(error, psycopg.Error) and isinstance(error.__cause__, psycopg.Error)
+            self.note_error(error.__cause__ if is_wrapped and error.__cause__ else error)
+            raise
+        finally:
+            self.note_use()
+            self._lock.release()
+
+    async def _complete(self) -> None:
+        try:
+            is_committed = await self._try_commit()
+        except psycopg.Error as error:
+            raise self._explain(error) from error
+        if not is_committed:
+            await super()._complete()
+
+    def _try_lock_driver(self) -> bool:
+        """Take the driver's lock for steps. Return False during a heartbeat, or if steps do not work."""
+        return bool(self.connection.database.has_shortcut) and self.connection.driver.lock.acquire(blocking=False)
+
+    async def _try_begin(self) -> bool:
+        """Do the work of `_begin_once` in steps. Return False, and do nothing, if that needs a thread."""
+        await trio.lowlevel.checkpoint_if_cancelled()
+        connection = self.connection
+        if self._state is not State.ENTERED or self._move is None or not self._try_lock_driver():
+            return False
+        try:
+            await self._drive(self._steps_to_begin(self._move))
+        finally:
+            connection.driver.lock.release()
+            if self._state is State.ENTERED:
+                # Unlike `run`, this starts the job even after a cancellation.
+                await connection.wait_for(connection.start(self._try_roll_back))  # noqa: ASYNC102 - as above
+        return True
+
+    def _steps_to_begin(self, move: Move) -> Steps:
+        self._note_begin()
+        yield from self.connection.steps_to_begin()
+        self.connection.begun_at = monotonic()
+        with self._needing_table():
+            changed = yield from self.connection.steps_to_change(*self._statement_of(move))
+        if changed != 1:
+            raise CheckpointMoved.of(move.name or self.name, self._store)
+        self._state = State.BEGUN
+
+    def _try_roll_back(self) -> None:
+        with suppress(psycopg.Error):
+            self._roll_back()
+
+    async def _try_commit(self) -> bool:
+        """Do the work of `_finish` in steps. Return False, and do nothing, if that needs a thread."""
+        await self._acquire()
+        try:
+            await trio.lowlevel.checkpoint_if_cancelled()
+            if not self._try_lock_driver():
+                return False
+            try:
+                if not self.connection.can_commit_in_steps:
+                    return False
+                await self._drive(self._steps_to_commit())
+                return True
+            finally:
+                self.connection.driver.lock.release()
+        finally:
+            self._lock.release()
+
+    def _steps_to_commit(self) -> Steps:
+        yield from self.connection.steps_to_commit()
+        self._note_commit()
+
+    async def _try_execute(self, cursor: psycopg.Cursor[Any], sql: Any, parameters: Any) -> Status | None:
+        """Run a statement, and return the state of the transaction. Cancelling cancels it.
+
+        Returns None, and does nothing, if it needs a thread.
+        """
+        await trio.lowlevel.checkpoint_if_cancelled()
+        if not self._try_lock_driver():
+            return None
+        try:
+            await self._drive(steps_of(cursor, sql, parameters))
+            return self.connection.status_while_locked()
+        finally:
+            self.connection.driver.lock.release()
+
+    async def _prepare_driver(self) -> None:
+        """Find out, once for each store, whether steps work with this version of psycopg.
+
+        In a handler's statement, a failure of the shortcut could not be told from one of the handler. Raises psycopg's
+        error if the connection is lost.
+        """
+        await trio.lowlevel.checkpoint_if_cancelled()
+        database, driver = self.connection.database, self.connection.driver
+        if database.has_shortcut is not None or not driver.lock.acquire(blocking=False):
+            return
+        works = False
+        try:
+            # Longer than it takes to cut the connection to a silent server.
+            with trio.move_on_after(2 * database.timeout):
+                works = await self._statements_work() and await self._transactions_work()
+        except Exception:
+            # A changed internal of psycopg can raise anything.
+            if driver.closed:
+                raise
+            logger.debug("the steps of psycopg %s do not work", psycopg.__version__, exc_info=True)
+        finally:
+            driver.lock.release()
+        database.has_shortcut = works
+        if not works:
+            msg = "with psycopg %s, each statement of a handler needs a thread, which is slower: upgrade trio_extreme"
+            logger.warning(msg, psycopg.__version__)
+            # psycopg would take all later transactions for savepoints of one that the test has left open.
+            await self.connection.run(self.connection.roll_back)
+
+    async def _statements_work(self) -> bool:
+        """Run a statement in both ways that `_drive` has."""
+        cursor = self.connection.driver.cursor(row_factory=tuple_row)
+        await self._drive(steps_of(cursor, "SELECT %s::int", [1]))
+        first = cursor.fetchall()
+        steps = steps_of(cursor, "SELECT %s::int", [2])
+        await self.connection.wait_for(self._finish_in_thread(steps, next(steps)))
+        return (first, cursor.fetchall()) == ([(1,)], [(2,)])
+
+    async def _transactions_work(self) -> bool:
+        connection = self.connection
+        await self._drive(connection.steps_to_begin())
+        if not connection.can_commit_in_steps:
+            return False
+        await self._drive(connection.steps_to_commit())
+        return connection.status_while_locked() is Status.ENDED
+
+    async def _drive(self, steps: Steps) -> None:
+        """Take psycopg's steps for a statement, and wait for the server's answers in between."""
+        wanted = next(steps, None)
+        while wanted == EVENT_READ:
+            try:
+                await self.connection.until_readable()
+            except BaseException:
+                with trio.CancelScope(shield=True):
+                    await self.connection.interrupt(self._finish_in_thread(steps, wanted).done)
+                raise
+            try:
+                wanted = steps.send(EVENT_READ)
+            except StopIteration:
+                return
+        if wanted is not None:
+            # The statement is too large for the socket's buffer.
+            await self.connection.wait_for(self._finish_in_thread(steps, wanted))
+
+    def _finish_in_thread(self, steps: Steps, wanted: int) -> Job[None]:
+        rest: Any = _resumed(steps, wanted)
+        return Job(partial(self.connection.driver.wait, rest))
+
+    def _run_setup(self) -> None:
+        self.connection.driver.execute(self._store._setup, prepare=False)  # noqa: SLF001 - the store's own session
+
+
+def _resumed(steps: Steps, wanted: int) -> Steps:
+    """Return the rest of a statement's steps, beginning with the wait that it has asked for."""
+    with suppress(StopIteration):
+        while True:
+            wanted = steps.send((yield wanted))

@@ -1,0 +1,243 @@
+"""Finds or creates the table of checkpoints, and runs `setup`. All functions block.
+
+The table is chosen once for each connection, and then always named with its schema. It is the one in `schema`, or else
+the first on the search path; if there is none, it is created where `setup` creates its tables.
+
+A restore drops the tables, creates empty ones, loads their rows, and adds the keys last. A listener that took the empty
+table for a rebuild would count everything twice. So it waits while the table has no key, and it never creates a table,
+or a first checkpoint, in place of one that it has used.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from hashlib import sha256
+from typing import NamedTuple
+
+from trio_extreme.checkpoints.base import DatabaseUnavailable
+from trio_extreme.checkpoints.drivers.base import Connection
+from trio_extreme.checkpoints.sql.errors import NO_TABLE, code_of, first_line
+from trio_extreme.checkpoints.sql.statements import POSTGRES, TABLE_NAME
+from trio_extreme.errors import CheckpointError, InvalidArgument
+
+_FIND = """
+    SELECT CAST(pg_class.oid AS bigint), nspname,
+        EXISTS (SELECT FROM pg_index WHERE indrelid = pg_class.oid AND indisunique)
+    FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace WHERE pg_class.oid = to_regclass(%s)
+"""
+_PUT_ON_PATH = """
+    SELECT set_config('search_path', concat_ws(', ', quote_ident(schema), nullif(path, '')), false)
+    FROM current_setting('search_path') AS path, CAST(%s AS text) AS schema
+    WHERE schema <> ALL (CAST(current_schemas(false) AS text[]))
+"""
+_RESTORES = "SELECT pid FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'pg_restore'"
+_PATH_ENTRY = re.compile(r'"((?:[^"]|"")*)"|([^,\s]+)')
+
+_MISTAKES = ("20", "21", "26", "34", "3D", "3F", "42", "44", "P0")
+"""The classes of errors that a wrong `setup` causes."""
+
+
+class Table(NamedTuple):
+    """The table of one checkpoint."""
+
+    #: Its number in the catalog. A table that replaces it has another.
+    id: int
+    schema: str
+    has_key: bool
+    #: The number from which the locks are computed: that of the first table on the search path.
+    lock_id: int = 0
+    #: The schema in which `setup` creates tables, if there is one.
+    current_schema: str | None = None
+
+
+@dataclass
+class Memory:
+    """The facts that a store has seen about one checkpoint. It outlasts a connection."""
+
+    table: Table | None = None
+    has_row: bool = False
+    #: The last connection was lost, so the next one continues its work.
+    is_interrupted: bool = False
+    #: It was reported to be in another schema than the tables of its read model.
+    has_warned: bool = False
+
+
+def lock_key(text: str) -> int:
+    """Return the number of an advisory lock. Replicas of different releases must compute the same."""
+    return int.from_bytes(sha256(f"trio_extreme {text}".encode()).digest()[:8], "big", signed=True)
+
+
+def table_in(schema: str) -> str:
+    """Return the name of the table of checkpoints, for a statement with parameters."""
+    return _full_name(schema).replace("%", "%%")
+
+
+def prepare_tables(
+    connection: Connection, name: str, schema: str | None, setup: Callable[[], None], memory: Memory
+) -> Table:
+    """Create what is missing and run `setup`, in one transaction. Raises `DatabaseUnavailable` during a restore."""
+    with _transaction(connection):
+        # A stricter level, which an engine may have, would hide a table that was created while this waits for the lock.
+        if connection.fetch("SHOW transaction_isolation") != [("read committed",)]:
+            connection.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
+        # `IF NOT EXISTS` fails if another session creates the same at that moment.
+        connection.execute(f"SELECT 1 FROM pg_advisory_xact_lock({lock_key('setup')})")  # noqa: S608 - a number
+        if memory.is_interrupted and memory.table is not None:
+            _check_successor(connection, name, memory.table, had_row=memory.has_row)
+        if schema is not None:
+            _create_schema(connection, schema)
+            connection.execute(_PUT_ON_PATH, schema)
+        # `IF NOT EXISTS` also needs the right to create, even if there is nothing to do.
+        table = _find(connection, schema) or _create_table(connection, schema, setup)
+        _check_key(connection, table)
+        with _blaming_setup():
+            setup()
+        current = _current_schema(connection)
+    first = table
+    other = _find(connection, None) if schema is None else None
+    if other is not None and other.schema != table.schema and _has(connection, other.schema, name):
+        # Earlier releases stored the checkpoint along the search path that `setup` had left in the session.
+        table = other
+    return table._replace(lock_id=first.id, current_schema=current)
+
+
+def check_table(connection: Connection, table: Table) -> None:
+    """Raise `DatabaseUnavailable` if the table is no longer there, or if a restore may be dropping others."""
+    found = _find(connection, table.schema)
+    if found is None or found.id != table.id:
+        raise replaced(connection, table)
+    _check_key(connection, found)
+    _check_for_restore(connection)
+
+
+def replaced(connection: Connection, table: Table) -> DatabaseUnavailable:
+    """Return the error for a table that is gone."""
+    return DatabaseUnavailable(f"{_describe(connection, table)} was dropped or replaced")
+
+
+def _check_successor(connection: Connection, name: str, former: Table, *, had_row: bool) -> None:
+    """Raise `DatabaseUnavailable` unless the former table is still there, or one that was restored whole."""
+    table = _find(connection, former.schema)
+    if table is not None:
+        if table.id == former.id:
+            return
+        _check_key(connection, table)
+        # With several jobs, it may complete this table before the others.
+        _check_for_restore(connection)
+        if not had_row or _has(connection, table.schema, name):
+            return
+    raise DatabaseUnavailable(
+        f"{_describe(connection, former)} was dropped or replaced, and checkpoint {name!r} with it. The listener waits "
+        "for a restore; to start from the beginning instead, empty the read model and restart the program"
+    )
+
+
+def _check_key(connection: Connection, table: Table) -> None:
+    if not table.has_key:
+        raise DatabaseUnavailable(
+            f"{_describe(connection, table)} has no primary key, as during a restore; if none runs, add the key (name)"
+        )
+
+
+def _check_for_restore(connection: Connection) -> None:
+    if connection.fetch(_RESTORES):
+        raise DatabaseUnavailable(f"pg_restore is working on {connection.database.title}")
+
+
+def _describe(connection: Connection, table: Table) -> str:
+    return f"the table {table.schema}.{TABLE_NAME} in {connection.database.title}"
+
+
+def _choose_schema(connection: Connection, setup: Callable[[], None]) -> str:
+    """Return the schema for a new table of checkpoints: the first one on the search path, which `setup` may create."""
+    ((path,),) = connection.fetch("SHOW search_path")
+    entries = (quoted.replace('""', '"') or plain.lower() for quoted, plain in _PATH_ENTRY.findall(path))
+    first = next((entry for entry in entries if entry not in ("", "$user")), None)
+    if first is not None and not _schema_exists(connection, first):
+        # This is an extra run of `setup`: the usual one comes after the table is created, because it may refer to it.
+        connection.execute("SAVEPOINT before_setup")
+        try:
+            with _blaming_setup():
+                setup()
+            connection.execute("SELECT set_config('search_path', %s, false)", path)
+        except InvalidArgument as error:
+            connection.execute("ROLLBACK TO before_setup")
+            if _current_schema(connection) is None:
+                if code_of(error.__cause__ or error) != NO_TABLE:
+                    raise
+                _create_schema(connection, first)
+    if (current := _current_schema(connection)) is None:
+        raise CheckpointError(
+            f"no schema of the search path ({path}) exists and may be used by this role: create one in setup, or pass "
+            "schema="
+        )
+    return current
+
+
+@contextmanager
+def _transaction(connection: Connection) -> Iterator[None]:
+    connection.begin()
+    try:
+        yield
+    except BaseException:
+        with suppress(connection.errors):
+            connection.roll_back()
+        raise
+    connection.commit()
+
+
+@contextmanager
+def _blaming_setup() -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        if code_of(error).startswith(_MISTAKES):
+            raise InvalidArgument(f"setup: {first_line(error)}") from error
+        raise
+
+
+def _find(connection: Connection, schema: str | None) -> Table | None:
+    """Return the table of checkpoints in this schema, or the first on the search path."""
+    rows = connection.fetch(_FIND, TABLE_NAME if schema is None else _full_name(schema))
+    return Table(*rows[0]) if rows else None
+
+
+def _has(connection: Connection, schema: str, name: str) -> bool:
+    ((may_read,),) = connection.fetch("SELECT has_any_column_privilege(%s, 'SELECT')", _full_name(schema))
+    return may_read and bool(connection.fetch(POSTGRES.load.format(table=table_in(schema)), name))
+
+
+def _create_table(connection: Connection, schema: str | None, setup: Callable[[], None]) -> Table:
+    _check_for_restore(connection)
+    schema = schema or _choose_schema(connection, setup)
+    connection.execute(POSTGRES.create.format(table=table_in(schema)))
+    found = _find(connection, schema)
+    assert found is not None
+    return found
+
+
+def _create_schema(connection: Connection, schema: str) -> None:
+    if not _schema_exists(connection, schema):
+        _check_for_restore(connection)
+        connection.execute(f"CREATE SCHEMA {_quote(schema).replace('%', '%%')}")
+
+
+def _schema_exists(connection: Connection, schema: str) -> bool:
+    return bool(connection.fetch("SELECT 1 FROM pg_namespace WHERE nspname = %s", schema))
+
+
+def _current_schema(connection: Connection) -> str | None:
+    ((schema,),) = connection.fetch("SELECT current_schema()")
+    return None if schema is None else str(schema)
+
+
+def _full_name(schema: str) -> str:
+    return f"{_quote(schema)}.{TABLE_NAME}"
+
+
+def _quote(identifier: str) -> str:
+    doubled = identifier.replace('"', '""')
+    return f'"{doubled}"'

@@ -1,0 +1,331 @@
+"""A listener's connection to an SQL database, and its transactions, which begin as late as possible.
+
+A call of a thread costs more than a short statement. So a transaction begins, and moves its checkpoint, in the call
+that runs the handler's first statement, and a handler without statements needs one call in all.
+"""
+
+from __future__ import annotations
+
+import re
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import Any, Generic, NamedTuple, TypeVar, TypeVarTuple
+
+import trio
+
+from trio_extreme.checkpoints.base import CheckpointMoved, DatabaseUnavailable
+from trio_extreme.checkpoints.sql.errors import Cause
+from trio_extreme.checkpoints.sql.statements import TABLE_NAME, Result, Statements
+from trio_extreme.errors import CheckpointError, InvalidArgument
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+OWN_TRANSACTION = "sql: the listener begins and ends the transaction: return to commit it, raise to roll it back"
+
+CLEANUP_TIME = 5.0
+"""Seconds for a rollback, and for closing a connection. Both normally take milliseconds."""
+
+_TRANSACTION_CONTROL = re.compile(
+    r"\s*(abort|begin|commit|end|(prepare|start)\s+transaction|rollback(?!(\s+work|\s+transaction)?\s+to\b))\b",
+    re.IGNORECASE,
+)
+
+
+def check_statement(sql: object) -> None:
+    """Raise `InvalidArgument` if a handler's statement begins or ends a transaction."""
+    # psycopg also accepts its own composed statements.
+    if isinstance(sql, str) and _TRANSACTION_CONTROL.match(sql):
+        raise InvalidArgument(OWN_TRANSACTION)
+
+
+class State(Enum):
+    """How far the transaction of a session has come."""
+
+    NONE = auto()
+    #: Its block is running, but the database has no transaction.
+    ENTERED = auto()
+    #: The database has it, and the checkpoint is moved in it.
+    BEGUN = auto()
+
+
+class Move(NamedTuple):
+    """The checkpoint before and after a transaction."""
+
+    old: str | None
+    new: str
+    #: The name of the checkpoint, unless it is the session's own.
+    name: str | None = None
+
+
+@dataclass(slots=True)
+class Statement(Generic[T]):
+    """A handler's function that is a single statement, which a session may be able to run without a thread."""
+
+    sql: Any
+    parameters: Any
+    #: Takes the result from the cursor.
+    read: Callable[[Any], T]
+
+    def __call__(self, connection: Any) -> T:
+        return self.read(connection.execute(self.sql, self.parameters))
+
+
+class Access:
+    """The value of a transaction's block."""
+
+    __slots__ = ("_session",)
+
+    #: Whether the handler's statements pass through the session, which can then begin with the first of them.
+    _begins_late = True
+
+    def __init__(self, session: Session) -> None:
+        self._session: Session | None = session
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__}, {'over' if self._session is None else 'open'}>"
+
+    def end(self) -> None:
+        """Refuse all further statements: the handler has returned."""
+        self._session = None
+
+    def _open_session(self) -> Session:
+        if self._session is None:
+            raise RuntimeError("this transaction is over: its handler has returned")
+        return self._session
+
+
+class SqlTransaction(Access):
+    """A handler's access to the database. It is open until the handler returns."""
+
+    __slots__ = ()
+
+    async def run(self, function: Callable[[Any, *Ts], T], *args: *Ts) -> T:
+        """Call `function(connection, *args)` in a thread, with the driver's own connection, and return its result.
+
+        The function runs inside the transaction. It must neither end it nor keep the connection.
+        """
+        return await self._open_session().run_for_handler(lambda connection: function(connection, *args))
+
+
+Db = TypeVar("Db", bound=Access)
+
+
+class Session(ABC):
+    """A connection for one name. Its plain methods block, and run in a thread, one at a time."""
+
+    driver_error: type[Exception]
+    statements: Statements
+
+    def __init__(self, name: str, store: Any) -> None:
+        self.name = name
+        #: The checkpoint that this connection loaded or committed last.
+        self.known: str | None = None
+        #: The table of checkpoints, as a statement with parameters names it.
+        self.table: str = TABLE_NAME
+        self._store = store
+        # A handler can have several tasks that use the transaction.
+        self._lock = trio.Lock()
+        self._state = State.NONE
+        self._move: Move | None = None
+        # An error of the store that a statement of the handler raised. It counts even if the handler catches it.
+        self._failure: CheckpointError | None = None
+
+    async def load(self) -> str | None:
+        if (move := self._open_move()) is not None:
+            # The handler's statement may keep the connection for a long time.
+            await trio.lowlevel.checkpoint()
+            return move.old
+        return await self.run_own(self._load)
+
+    async def replace(self, name: str, checkpoint: str) -> str | None:
+        """Lock a checkpoint and write it, in the open transaction. Return the one that was stored before."""
+        return await self.run_own(self._replace, name, checkpoint)
+
+    def open_transaction(self, move: Move | None) -> AbstractAsyncContextManager[Any]:
+        """Open a transaction, whose value is the handler's `db`."""
+        return self.transaction(self._store._transaction_class(self), move)  # noqa: SLF001 - the store's own session
+
+    @asynccontextmanager
+    async def transaction(self, db: Db, move: Move | None) -> AsyncIterator[Db]:
+        if self._state is not State.NONE:
+            raise trio.BusyResourceError(f"checkpoint {self.name!r} of {self._store} is in a transaction already")
+        self._state, self._move, self._failure = State.ENTERED, move, None
+        try:
+            if not db._begins_late:  # noqa: SLF001 - no part of the interface
+                await self.run_own(self._begin_once)
+            yield db
+            db.end()
+            if self._failure is None:
+                await self._complete()
+        except Exception as error:
+            # If the rollback finds the database lost, that may be why the handler failed.
+            await self._abort(db, error)  # noqa: ASYNC120 - it is shielded
+            if self._failure is None:
+                raise
+        finally:
+            with suppress(CheckpointError):
+                await self._abort(db, None)  # noqa: ASYNC102 - it is shielded
+            if self._state is State.ENTERED:
+                self._state = State.NONE
+        if self._failure is not None:
+            raise self._failure
+
+    async def run_for_handler(self, function: Callable[[Any], T]) -> T:
+        """Call a function with the connection, inside the transaction."""
+        try:
+            return await self._run_in_transaction(function)
+        except CheckpointError as error:
+            self._failure = self._failure or error
+            raise
+        except Exception as error:
+            # Before the transaction has begun, nothing of the handler's has run.
+            is_of_database = isinstance(error, self.driver_error) and self._classify(error).fails_transaction
+            if self._state is State.BEGUN and not is_of_database:
+                raise
+            self._failure = self._failure or self._explain(error)
+            raise self._failure from error
+
+    async def _run_in_transaction(self, function: Callable[[Any], T]) -> T:
+        return await self._run(self._begin_and_call, function)
+
+    async def _complete(self) -> None:
+        await self.run_own(self._finish)
+
+    async def run_own(self, method: Callable[[*Ts], T], *args: *Ts) -> T:
+        """Run statements that are not the handler's: their errors become `CheckpointError`."""
+        try:
+            return await self._run(method, *args)
+        except (CheckpointError, InvalidArgument):
+            raise
+        except self.driver_error as error:
+            raise self._explain(error) from error
+
+    async def _abort(self, db: Access, error: Exception | None) -> None:
+        db.end()
+        if self._state is State.BEGUN:
+            with trio.move_on_after(CLEANUP_TIME, shield=True) as scope:
+                await self.run_own(self._undo, error)
+            if scope.cancelled_caught:
+                raise DatabaseUnavailable(f"{self._store} did not roll back within {CLEANUP_TIME:g} seconds")
+
+    def _open_move(self) -> Move | None:
+        """Return the move of the session's own checkpoint, if it is written and not yet committed."""
+        move = self._move
+        return move if self._state is State.BEGUN and move is not None and move.name is None else None
+
+    def _load(self) -> str | None:
+        if (move := self._open_move()) is not None:
+            # A query would find the new checkpoint.
+            return move.old
+        self.known = self._select_own()
+        return self.known
+
+    def _begin_and_call(self, function: Callable[[Any], T]) -> T:
+        self._begin_once()
+        return self._call(function)
+
+    def _begin_once(self) -> None:
+        if self._state is State.BEGUN:
+            return
+        self._begin()
+        try:
+            if self._move is not None and not self._update(self._move):
+                raise CheckpointMoved.of(self._move.name or self.name, self._store)  # noqa: TRY301 - it rolls back too
+        except BaseException:
+            with suppress(self.driver_error):
+                self._roll_back()
+            raise
+        self._state = State.BEGUN
+
+    def _finish(self) -> None:
+        if self._state is State.BEGUN or self._move is not None:
+            self._begin_once()
+            self._commit()
+            self._note_commit()
+
+    def _note_commit(self) -> None:
+        self._state = State.ENTERED
+        if self._move is not None and self._move.name is None:
+            self.known = self._move.new
+
+    def _undo(self, error: Exception | None) -> None:
+        self._state = State.ENTERED
+        try:
+            if error is not None:
+                self._failure = self._failure or self._diagnose(error)
+        finally:
+            self._roll_back()
+
+    def _diagnose(self, error: Exception) -> CheckpointError | None:  # noqa: ARG002 - for subclasses
+        """Return the error to raise instead of the handler's, if the event is not at fault."""
+        return None
+
+    def _format(self, sql: str) -> str:
+        return sql.format(table=self.table)
+
+    def _select_own(self) -> str | None:
+        return self._select(self.name)
+
+    def _select(self, name: str) -> str | None:
+        rows = self._execute(self._format(self.statements.load), name).rows
+        return str(rows[0][0]) if rows else None
+
+    def _update(self, move: Move) -> bool:
+        """Write the new checkpoint if the old one is stored. Return whether it was."""
+        try:
+            return self._execute(*self._statement_of(move)).changed == 1
+        except self.driver_error as error:
+            # The name that PEP 249 gives it, in each framework.
+            if move.old is not None or type(error).__name__ != "IntegrityError":
+                raise
+            return False
+
+    def _statement_of(self, move: Move) -> tuple[str, *tuple[str, ...]]:
+        """Return the SQL that moves a checkpoint, followed by its parameters."""
+        if move.old is None:
+            return self._format(self.statements.insert), move.new, move.name or self.name
+        return self._format(self.statements.compare_and_swap), move.new, move.name or self.name, move.old
+
+    def _replace(self, name: str, checkpoint: str) -> str | None:
+        self._begin_once()
+        self._execute(self._format(self.statements.lock), name)
+        old = self._select(name)
+        self._execute(
+            self._format(self.statements.insert if old is None else self.statements.overwrite), checkpoint, name
+        )
+        return old
+
+    @abstractmethod
+    async def try_lock(self) -> bool:
+        """Take the lock that keeps replicas waiting, if it is free. It is released when the connection is closed."""
+
+    @abstractmethod
+    async def _run(self, method: Callable[[*Ts], T], *args: *Ts) -> T:
+        """Call a method in a thread, while no other task uses the connection."""
+
+    @abstractmethod
+    def _classify(self, error: Exception) -> Cause: ...
+
+    @abstractmethod
+    def _explain(self, error: Exception) -> CheckpointError:
+        """Return the error to raise for one of the driver's."""
+
+    @abstractmethod
+    def _execute(self, sql: str, *parameters: object) -> Result: ...
+
+    @abstractmethod
+    def _call(self, function: Callable[[Any], T]) -> T:
+        """Call a handler's function with the connection."""
+
+    @abstractmethod
+    def _begin(self) -> None: ...
+
+    @abstractmethod
+    def _commit(self) -> None: ...
+
+    @abstractmethod
+    def _roll_back(self) -> None: ...

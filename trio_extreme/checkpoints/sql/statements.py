@@ -1,0 +1,56 @@
+"""The SQL with which stores read and write checkpoints: one set for each database.
+
+`%s` is a parameter, and `{table}` the table of checkpoints. The queries of PostgreSQL's catalog are in `postgres/`.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple
+
+TABLE_NAME: Final = "trio_extreme_checkpoints"
+
+
+class Result(NamedTuple):
+    """The outcome of one of the store's own statements."""
+
+    rows: list[tuple[Any, ...]]
+    #: The number of rows that it has changed.
+    changed: int
+
+
+class Statements(NamedTuple):
+    """The statements for a single checkpoint. The defaults are standard SQL."""
+
+    create: str = "CREATE TABLE IF NOT EXISTS {table} (name TEXT PRIMARY KEY, checkpoint TEXT NOT NULL)"
+    load: str = "SELECT checkpoint FROM {table} WHERE name = %s"
+    #: If the row exists, it changes nothing or raises `IntegrityError`.
+    insert: str = "INSERT INTO {table} (checkpoint, name) VALUES (%s, %s)"
+    compare_and_swap: str = "UPDATE {table} SET checkpoint = %s WHERE name = %s AND checkpoint = %s"
+    lock: str = "UPDATE {table} SET checkpoint = checkpoint WHERE name = %s"
+    overwrite: str = "UPDATE {table} SET checkpoint = %s WHERE name = %s"
+
+
+# MySQL needs a length for a key.
+OTHER = Statements(
+    create="CREATE TABLE IF NOT EXISTS {table} (name VARCHAR(255) PRIMARY KEY, checkpoint TEXT NOT NULL)"
+)
+
+SQLITE = Statements(insert="INSERT OR IGNORE INTO {table} (checkpoint, name) VALUES (%s, %s)")
+
+# `{id}` is the table's number in the catalog. With it, a statement finds nothing in a table that has replaced ours.
+POSTGRES = Statements(
+    insert="INSERT INTO {table} (checkpoint, name) SELECT %s, %s WHERE to_regclass(%s) = {id} ON CONFLICT DO NOTHING",
+    compare_and_swap="UPDATE {table} SET checkpoint = %s WHERE name = %s AND checkpoint = %s AND tableoid = {id}",
+    # A row that does not exist cannot be locked, so it is created first, with an empty text.
+    lock="INSERT INTO {table} (name, checkpoint) VALUES (%s, '') ON CONFLICT (name) DO UPDATE SET name = excluded.name",
+)
+POSTGRES_CHECK_AND_LOAD = "SELECT to_regclass(%s) = {id}, (SELECT checkpoint FROM {table} WHERE name = %s LIMIT 1)"
+POSTGRES_LOAD_MANY = """
+    SELECT name, checkpoint FROM {table} WHERE (name = %s OR starts_with(name, %s)) AND tableoid = {id} ORDER BY name
+"""
+POSTGRES_OVERWRITE_MANY = """
+    INSERT INTO {table} (name, checkpoint) SELECT * FROM json_each_text(CAST(CAST(%s AS text) AS json))
+    ON CONFLICT (name) DO UPDATE SET checkpoint = excluded.checkpoint
+"""
+
+BY_DIALECT = {"postgresql": POSTGRES, "sqlite": SQLITE}

@@ -1,0 +1,90 @@
+"""The base of all stores in SQL databases."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+
+from trio_extreme.checkpoints.sql.session import Db, Move, Session
+from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
+
+
+class SqlCheckpoints(TransactionalCheckpoints[Db]):
+    """A store that opens a connection for each listener, and commits only through the one that holds the name."""
+
+    _transaction_class: type[Db]
+
+    def __init__(self) -> None:
+        self._holders: dict[str, Session] = {}
+        self._standbys: list[Session] = []
+
+    @asynccontextmanager
+    async def hold(self, name: str) -> AsyncIterator[None]:
+        """Reserve the name, and connect to the database. Raises `CheckpointError` if either is impossible."""
+        async with super().hold(name), self._open(name) as session:
+            await self._reserve(session)
+            self._holders[name] = session
+            try:
+                yield
+            finally:
+                del self._holders[name]
+
+    @asynccontextmanager
+    async def stand_by(self, name: str) -> AsyncIterator[Callable[[], Awaitable[bool]]]:
+        """Connect to the database, and yield a function that tries to take the name's lock."""
+
+        async def try_lock() -> bool:
+            if locked := await session.try_lock():
+                self._holders[name] = session
+            return locked
+
+        async with self._open(name) as session, self._stand_by(name, try_lock) as try_hold:
+            self._standbys.append(session)
+            try:
+                yield try_hold
+            finally:
+                self._standbys.remove(session)
+                if self._holders.get(name) is session:
+                    del self._holders[name]
+
+    async def load(self, name: str) -> str | None:
+        """Return the text that was committed last under this name, or None."""
+        opened = self._holders.get(name) or next((each for each in self._standbys if each.name == name), None)
+        async with self._open(name) if opened is None else nullcontext(opened) as session:
+            return await session.load()
+
+    async def store(self, name: str, checkpoint: str) -> None:
+        """Store this in a transaction of its own. If this is cancelled, the old or the new checkpoint remains."""
+        async with self.transaction(name, self._holder(name).known, checkpoint):
+            pass
+
+    @asynccontextmanager
+    async def begin(self, name: str) -> AsyncIterator[Db]:
+        """Open a transaction on a connection of its own, whoever holds the name."""
+        async with self._open(name) as session, session.open_transaction(None) as db:
+            yield db
+
+    async def replace(self, db: Db, name: str, checkpoint: str) -> str | None:
+        """Write a checkpoint in this transaction, and return the one that was stored before, or None."""
+        return await db._open_session().replace(name, checkpoint)  # noqa: SLF001 - no part of the interface
+
+    def transaction(self, name: str, old: str | None, new: str) -> AbstractAsyncContextManager[Db]:
+        """Open a transaction that moves the checkpoint from `old` to `new`. Only the holder of the name can.
+
+        If the stored checkpoint is not `old`, the first statement or the end of the block raises `CheckpointMoved`.
+        """
+        return self._holder(name).open_transaction(Move(old, new))
+
+    def _holder(self, name: str) -> Session:
+        if name not in self._holders:
+            msg = f"only the holder of checkpoint {name!r} can store it: use async with checkpoints.hold({name!r})"
+            raise RuntimeError(msg)
+        return self._holders[name]
+
+    async def _reserve(self, session: Session) -> None:
+        """Keep other processes away from the name of a listener without `standby`, if this store does that."""
+
+    @abstractmethod
+    def _open(self, name: str) -> AbstractAsyncContextManager[Session]:
+        """Return a context manager that connects, creates the tables, and loads the checkpoint."""

@@ -1,0 +1,202 @@
+"""One replica's view of all partitions: their checkpoints and their lag.
+
+The row of a partition without events trails by up to a second. The feeds know better, because they see the events of
+all partitions. The server is asked only where that is not enough.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import trio
+
+from trio_extreme.checkpoints.texts import BEFORE_FIRST
+from trio_extreme.listeners.control import Control
+from trio_extreme.listeners.lag import LAG_INTERVAL, Backlog, Measure, age_of
+from trio_extreme.listeners.partitions.feeds import Feeds
+from trio_extreme.listeners.partitions.layouts import Layout, Stored
+from trio_extreme.listeners.partitions.options import Options
+from trio_extreme.listeners.partitions.rows import RowWatch
+from trio_extreme.listeners.partitions.worker import Worker
+from trio_extreme.listeners.stalls import Waits
+from trio_extreme.listeners.status import ListenerState, ListenerStatus, PartitionStatus, Rate
+from trio_extreme.model.events import Event
+from trio_extreme.model.values import ALL
+
+_WORST_FIRST = (ListenerState.OFFLINE, ListenerState.CATCHING_UP, ListenerState.LIVE)
+
+
+class View:
+    """The partitions as this replica sees them. Any thread may ask for `status`."""
+
+    def __init__(self, options: Options, control: Control, waits: Waits) -> None:
+        self.watch = RowWatch(options.source.stream, options.where)
+        self.workers: dict[int, Worker] = {}
+        #: The feeds, and the layout that they are for.
+        self.feeds: tuple[Layout, Feeds] | None = None
+        self.last_error: Exception | None = None
+        self._options = options
+        self._control = control
+        self._source = options.source
+        self._waits = waits
+        self._rate = Rate()
+        # The counts of the workers that have ended.
+        self._handled = self._errors = 0
+        # The rows of a load, and the same with what those workers have committed since.
+        self._amended: tuple[Stored | None, Stored | None] = None, None
+        # The error that each worker had at the last sample.
+        self._sampled: dict[Worker, Exception | None] = {}
+        self._backlog = Backlog(options.source)
+
+    # --- how far they have come
+
+    def places(self, stored: Stored) -> list[Any]:
+        """Return for each partition the checkpoint up to which it has nothing left to handle."""
+        feeds = self.feeds
+        if feeds is None or feeds[0] != stored.layout:
+            return list(stored.checkpoints)
+        return [feeds[1].extend(number, checkpoint) for number, checkpoint in enumerate(stored.checkpoints)]
+
+    async def has_reached(self, stored: Stored | None, checkpoint: Any, *, asks_server: bool) -> bool:
+        """Return whether these rows leave no event to handle up to a checkpoint. False if that is not known."""
+        await trio.lowlevel.checkpoint_if_cancelled()
+        if stored is None:
+            return bool(checkpoint == BEFORE_FIRST)
+        places = self.places(stored)
+        if min(places) >= checkpoint:
+            return True
+        if not asks_server or not self._source.conn.is_connected:
+            return False
+        partition_of, is_suited = self._options.router(stored.layout), stored.layout.suits(self._options.key_version)
+
+        def is_left(event: Event) -> bool:
+            return not is_suited or event.checkpoint > places[partition_of(event)]
+
+        return await self._source.has_no_such_between(min(places), checkpoint, is_left)
+
+    @property
+    def last_known(self) -> Stored | None:
+        """The rows as they were seen last. Only a new load may decide anything while the listener runs."""
+        latest, (loaded, amended) = self.watch.latest, self._amended
+        return amended if loaded is latest else latest
+
+    def _current_places(self) -> list[Any]:
+        stored = self.last_known
+        if stored is None:
+            return []
+        for worker in list(self.workers.values()):
+            stored = _with_checkpoint_of(worker, stored)
+        return self.places(stored)
+
+    # --- the workers
+
+    def sample(self) -> None:
+        self._rate.sample(self._handled + sum(worker.progress.handled for worker in self.workers.values()))
+        self.last_error = self._newest_error()
+        self._sampled = {worker: worker.handler.last_error for worker in self.workers.values()}
+
+    def retire(self, worker: Worker) -> None:
+        """Keep the counts and the checkpoint of a worker that has ended."""
+        self.sample()
+        if (stored := self.last_known) is not None:
+            self._amended = self.watch.latest, _with_checkpoint_of(worker, stored)
+        del self.workers[worker.number]
+        self._handled += worker.progress.handled
+        self._errors += worker.handler.errors
+
+    def _newest_error(self) -> Exception | None:
+        errors = [(worker.handler.last_error, self._sampled.get(worker)) for worker in list(self.workers.values())]
+        return next((error for error, sampled in errors if error is not sampled), self.last_error)
+
+    # --- how much is left
+
+    @property
+    def _live_position(self) -> Any:
+        feeds = self.feeds
+        return None if feeds is None else feeds[1].live_position
+
+    @property
+    def has_lag(self) -> bool:
+        """Whether the server had events that are left, when it was asked last."""
+        count = self._backlog.count
+        return count is not None and count.handled_at_end > 0
+
+    async def watch_lag(self) -> None:
+        """Ask the server each second for the events after the slowest partition, unless all keep up."""
+        received = before = None
+        while True:
+            await trio.sleep(LAG_INTERVAL)
+            place, live_position = min(self._current_places(), default=None), self._live_position
+            keeps_up = received is not None and place is not None and place >= received
+            # Counting the log would slow the replica down.
+            is_reading = self._source.stream == ALL and bool(self.workers) and live_position is None and place != before
+            if place is None or keeps_up or is_reading:
+                self._backlog.count = None
+            else:
+                # Other replicas handle events too, so each new checkpoint needs a new count.
+                await self._backlog.refresh(place, 0, epoch=place)
+            received, before = live_position, place
+
+    def _measure(self, place: Any, workers: list[Worker]) -> Measure:
+        ahead, live_position, is_of_log = self._backlog.count, self._live_position, self._source.stream == ALL
+        if place is None:
+            return Measure()
+        if ahead is not None and ahead.first is not None and place < ahead.end:
+            events = ahead.handled_at_end if is_of_log else ahead.end - place
+            return Measure(None if is_of_log else ahead.end, events, age_of(ahead.first))
+        ages = [age for worker in workers if (age := _lag_seconds(worker))]
+        if not self._source.conn.is_connected or (ahead is None and live_position is None):
+            return Measure(seconds=max(ages, default=None))
+        events = sum(worker.waiting for worker in workers)
+        end = None if is_of_log and events else max(place, place if live_position is None else live_position)
+        return Measure(_public(end), events, max(ages, default=0.0))
+
+    @property
+    def status(self) -> ListenerStatus:
+        places, by_number = self._current_places(), dict(self.workers)
+        workers, place = list(by_number.values()), min(places, default=None)
+        lag = self._measure(place, workers)
+        states = {worker.state for worker in workers}
+        handled = self._handled + sum(worker.progress.handled for worker in workers)
+        stalls = [self._waits.stalled_since, *(worker.progress.waits.stalled_since for worker in workers)]
+        return ListenerStatus(
+            state=self._source.unless_offline(
+                next((state for state in _WORST_FIRST if state in states), self._control.state)
+            ),
+            place=_public(place),
+            end=lag.end,
+            lag_events=lag.events,
+            lag_seconds=lag.seconds,
+            last_error=self._newest_error(),
+            handled=handled,
+            per_second=self._rate.per_second(handled),
+            errors=self._errors + sum(worker.handler.errors for worker in workers),
+            stalled_since=min(filter(None, stalls), default=None),
+            partitions=tuple(
+                self._status_of(number, each, by_number.get(number)) for number, each in enumerate(places)
+            ),
+        )
+
+    def _status_of(self, number: int, place: Any, worker: Worker | None) -> PartitionStatus:
+        if worker is None:
+            return PartitionStatus(number, self._source.unless_offline(self._control.state), _public(place), None, None)
+        state = self._source.unless_offline(worker.state)
+        return PartitionStatus(number, state, _public(place), _lag_seconds(worker), worker.handler.last_error)
+
+
+def _with_checkpoint_of(worker: Worker, stored: Stored) -> Stored:
+    """Return the rows with what a worker has committed since they were loaded."""
+    checkpoints = list(stored.checkpoints)
+    if worker.layout == stored.layout and worker.progress.stored is not None:
+        checkpoints[worker.number] = worker.progress.stored
+    return stored._replace(checkpoints=tuple(checkpoints))
+
+
+def _lag_seconds(worker: Worker) -> float | None:
+    if (oldest := worker.oldest) is not None:
+        return age_of(oldest)
+    return 0.0 if worker.state is ListenerState.LIVE else None
+
+
+def _public(checkpoint: Any) -> Any:
+    return None if checkpoint == BEFORE_FIRST else checkpoint

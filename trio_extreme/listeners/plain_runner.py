@@ -1,0 +1,379 @@
+"""The runner of a listener without partitions.
+
+Three loops, one inside the other, each of which starts again from the stored checkpoint:
+
+1. take the lock, or wait for it; again after the database was lost
+2. load the checkpoint; again after a rebuild or another replica has moved it
+3. subscribe and deliver events; again after a pause
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from functools import partial
+from typing import Any
+
+import trio
+
+from trio_extreme.checkpoints.base import CheckpointMoved, Checkpoints, DatabaseUnavailable
+from trio_extreme.listeners.control import Control
+from trio_extreme.listeners.delivery import Delivery
+from trio_extreme.listeners.handlers import Handler, call_handler
+from trio_extreme.listeners.lag import Lag
+from trio_extreme.listeners.progress import is_before
+from trio_extreme.listeners.runner import SEARCH_DELAY, Replay, Runner
+from trio_extreme.listeners.source import Source
+from trio_extreme.listeners.status import ListenerState, ListenerStatus, Rate
+from trio_extreme.listeners.transactions import TransactionalProgress
+from trio_extreme.model.notices import CaughtUp, Checkpoint, FellBehind, Notice, Reconnected, StreamMissing
+from trio_extreme.model.values import END, Position
+from trio_extreme.reading.catch_up import CatchUpSubscription
+
+logger = logging.getLogger("trio_extreme.listeners")
+
+_CLEANUP_TIME = 5.0
+"""Seconds for storing the last checkpoint when a listener ends."""
+
+_STANDBY_DELAY, _AWAITED_DELAY = 0.2, 0.05
+"""Seconds between two looks of a waiting replica at the lock and the checkpoint, and the same during `reached`."""
+
+_RIVAL_DELAY = 1.0
+"""Seconds for which a replica leaves the events to another that has committed first."""
+
+_TAKING_NAME = "its store to connect and to reserve the name"
+_LEAVING_NAME = "its store to release the name"
+
+
+class PlainRunner(Runner):
+    """Runs a listener without partitions."""
+
+    def __init__(
+        self,
+        source: Source,
+        control: Control,
+        checkpoints: Checkpoints,
+        delivery: Delivery,
+        *,
+        standby: bool,
+        caught_up: Callable[[], Awaitable[object]] | None,
+    ) -> None:
+        self.handler, self.progress, self.delivery = delivery.handler, delivery.handler.progress, delivery
+        super().__init__(source, control, self.progress.waits)
+        self.checkpoints, self.standby, self.caught_up = checkpoints, standby, caught_up
+        #: The subscription has handed out all stored events. The state is LIVE once they are handled too.
+        self.has_all_stored = False
+        self.rate = Rate()
+        self.lag = Lag(source, self.progress, delivery)
+        self._watch_lag = self.lag.watch
+        self._task: trio.lowlevel.Task | None = None
+        # What `reached` has found in the store, for the log.
+        self._finding = "its store has not answered"
+
+    @property
+    def status(self) -> ListenerStatus:
+        handled = self.progress.handled
+        end, lag_events, lag_seconds = self.lag.measure(is_live=self.has_all_stored)
+        return ListenerStatus(
+            state=self.source.unless_offline(self.control.state),
+            place=self.progress.last_handled,
+            end=end,
+            lag_events=lag_events,
+            lag_seconds=lag_seconds,
+            last_error=self.handler.last_error,
+            handled=handled,
+            per_second=self.rate.per_second(handled),
+            errors=self.handler.errors,
+            stalled_since=self.waits.stalled_since,
+        )
+
+    def runs_handlers(self, task: trio.lowlevel.Task) -> bool:
+        return task is self._task or task.parent_nursery is self.delivery.workers
+
+    def holds_up(self, task: trio.lowlevel.Task, checkpoint: int | Position) -> bool:
+        return super().holds_up(task, checkpoint) and not self.delivery.handles_later_event(task, checkpoint)
+
+    def _prepare_patch(self, handle: Handler) -> Replay:
+        call = self.progress.handle_again if isinstance(self.progress, TransactionalProgress) else call_handler
+        return partial(call, handle), self.progress.last_handled
+
+    async def _reset(self, clear: Callable[[Any], Awaitable[object]]) -> None:
+        assert isinstance(self.progress, TransactionalProgress)
+        await self.progress.reset(self.source.rebuilt, clear)
+
+    # --- reached
+
+    async def reached(self, checkpoint: int | Position) -> None:
+        if not self.has_run:
+            # It may be about to start, and the store then need not be asked.
+            with trio.move_on_after(SEARCH_DELAY):
+                await self.progress.reached(checkpoint)
+        if is_before(None, checkpoint):
+            await super().reached(checkpoint)
+
+    def _describe_place(self) -> str:
+        if self.has_run:
+            return f"{self.waits.who}, which is at {self.progress.last_handled}"
+        return f"a replica of {self.waits.who}, which does not run here; {self._finding}"
+
+    @asynccontextmanager
+    async def _watching_store(self) -> AsyncIterator[Callable[..., Awaitable[bool]]]:
+        async def is_reached(checkpoint: int | Position, *, asks_server: bool) -> bool:
+            stored = await self.progress.peek()
+            self._finding = f"the stored checkpoint is {stored}"
+            if not is_before(stored, checkpoint):
+                return True
+            return asks_server and stored is not None and await self.source.has_none_between(stored, checkpoint)
+
+        # Otherwise each look would connect, and run `setup`. The lock is never asked for.
+        has_session = isinstance(self.progress, TransactionalProgress)
+        async with self.checkpoints.stand_by(self.progress.name) if has_session else nullcontext():
+            yield is_reached
+
+    async def is_reached(self, checkpoint: int | Position) -> bool:
+        handled = self.progress.checkpoint
+        await trio.lowlevel.checkpoint()
+        return not is_before(handled, checkpoint) or await self._has_none_between(handled, checkpoint)
+
+    async def _has_none_between(self, handled: int | Position | None, checkpoint: int | Position) -> bool:
+        return self.source.conn.is_connected and await self.source.has_none_between(handled, checkpoint)
+
+    async def _until_reached(self, checkpoint: int | Position) -> None:
+        progress = self.progress
+        while True:
+            before = progress.stored
+            with trio.move_on_after(SEARCH_DELAY) as scope:
+                await progress.reached(checkpoint)
+            stored, is_idle = progress.stored, self.control.state in (ListenerState.LIVE, ListenerState.WAITING)
+            if scope.cancelled_caught and not (
+                is_idle and await self._has_none_between(progress.checkpoint, checkpoint)
+            ):
+                continue
+            is_news = is_before(before, checkpoint) and not is_before(stored, checkpoint)
+            # The listener learns of a rebuild by another process only a moment later.
+            if is_news or not (
+                isinstance(progress, TransactionalProgress) and await progress.went_back(stored, checkpoint)
+            ):
+                return
+            await trio.sleep(SEARCH_DELAY)
+
+    # --- the lock
+
+    def _begin(self) -> None:
+        self._task, self._stands_by, self._stored_at_loss = (
+            trio.lowlevel.current_task(),
+            self.standby,
+            self.progress.stored,
+        )
+        self.control.stop_signal.is_final = self.progress.ended = False
+        self.control.set_busy()
+
+    async def _connect_and_work(self) -> None:
+        async with self._hold_when_free() if self._stands_by else self._hold():
+            # After a loss, the database may still keep the lock of our own old connection.
+            self._stands_by = self.standby or isinstance(self.progress, TransactionalProgress)
+            await self._work()
+
+    def _go_offline(self, error: DatabaseUnavailable) -> bool:
+        # A database that accepts connections and fails at the next event has not come back.
+        is_in_doubt = self.control.state in (ListenerState.OFFLINE, ListenerState.CATCHING_UP)
+        had_worked = not is_in_doubt or self.progress.stored != self._stored_at_loss
+        self.control.state, self.handler.last_error, self._stored_at_loss = (
+            ListenerState.OFFLINE,
+            error,
+            self.progress.stored,
+        )
+        self.control.set_idle()
+        return had_worked
+
+    def _end(self) -> None:
+        self.control.state, self._task = ListenerState.STOPPED, None
+        self.progress.end()
+        self.control.set_idle()
+
+    def _hold(self) -> AbstractAsyncContextManager[None]:
+        return self.waits.around(self.checkpoints.hold(self.progress.name), _TAKING_NAME, _LEAVING_NAME)
+
+    @asynccontextmanager
+    async def _hold_when_free(self) -> AsyncIterator[None]:
+        standing_by = self.checkpoints.stand_by(self.progress.name)
+        async with self.waits.around(standing_by, _TAKING_NAME, _LEAVING_NAME) as try_hold:
+            with self.waits.probing(self._stalled_replica):
+                while not await self._try_hold(try_hold):
+                    await self.progress.load(self.source.before_start)
+                    self._wait_for_other_replica()
+                    with trio.move_on_after(_STANDBY_DELAY):
+                        await self.progress.until_awaited()
+                    await trio.sleep(_AWAITED_DELAY)
+            if self.control.state in (ListenerState.WAITING, ListenerState.OFFLINE):
+                logger.info("listener %r continues from the stored checkpoint", self.progress.name)
+            yield
+
+    async def _try_hold(self, try_hold: Callable[[], Awaitable[bool]]) -> bool:
+        with self.waits.of(_TAKING_NAME):
+            return await try_hold()
+
+    def _stalled_replica(self) -> str | None:
+        """Describe the wait for the working replica, if a checkpoint is overdue: a frozen one cannot log."""
+        left = self.lag.measure(is_live=False).events or 0
+        if self.control.state is not ListenerState.WAITING or left < self.progress.max_unstored:
+            return None
+        return f"the replica that has the name to get past checkpoint {self.progress.last_handled}"
+
+    def _wait_for_other_replica(self) -> None:
+        if self.control.state is not ListenerState.WAITING:
+            logger.info("listener %r waits while another replica works", self.progress.name)
+        self.control.state = ListenerState.WAITING
+        self.control.set_idle()
+        self.control.report_started()
+
+    # --- the checkpoint
+
+    async def _work(self) -> None:
+        progress = self.progress
+        if not isinstance(progress, TransactionalProgress):
+            await self._find_start()
+            await self._run_until_stopped()
+            return
+        while True:
+            try:
+                await self._find_start()
+                async with progress.watched(standby=self.standby):
+                    await self._run_until_stopped()
+            except CheckpointMoved:
+                before = progress.stored
+                await progress.load(self.source.before_start)  # noqa: ASYNC120 - the next run finds it too
+                is_explained = progress.stored != before and not progress.is_rivals(before, progress.stored)
+                if is_explained or progress.stored == self.source.rebuilt:
+                    logger.info("listener %r continues from the stored checkpoint, which has changed", progress.name)
+                    continue
+                if not self.standby:
+                    raise
+            else:
+                return
+            self._wait_for_other_replica()
+            await trio.sleep(_RIVAL_DELAY)
+
+    async def _find_start(self) -> None:
+        """Load the checkpoint, or set the one that `start` asks for."""
+        await self.progress.load(self.source.before_start)
+        self.progress.warn_of_other_filter()
+        if self.progress.checkpoint is None and self.source.start is END:
+            # Stored at once: the next process would find another end.
+            self.progress.start_after(await self.source.find_end(self.waits.who))
+            await self.progress.store()
+
+    async def _store_last_checkpoint(self) -> None:
+        # Raising would hide the exception that ends the listener.
+        with trio.move_on_after(_CLEANUP_TIME, shield=True) as scope:  # noqa: ASYNC912 - storing is a cancel point
+            try:
+                await self.progress.store()
+            except CheckpointMoved:
+                # Another replica has stored its own, or a cancelled commit of ours went through.
+                pass
+            except Exception:
+                logger.exception("listener %r could not store its last checkpoint", self.progress.name)
+        if scope.cancelled_caught:
+            msg = "listener %r could not store its last checkpoint within %g seconds"
+            logger.error(msg, self.progress.name, _CLEANUP_TIME)
+
+    # --- the events
+
+    async def _run_until_stopped(self) -> None:
+        """Handle events, and wait in between while the listener is paused, patched or rebuilt."""
+        control = self.control
+        has_database = True
+        try:
+            while not control.stop_signal.is_final:
+                await self.progress.store()
+                control.is_working = True
+                control.set_idle()
+                while control.is_paused or control.intervention is not None:
+                    self.control.state = (
+                        ListenerState.PAUSED if control.intervention is None else ListenerState.PATCHING
+                    )
+                    self.control.report_started()
+                    with self.waits.probing(self._stalled_pause):
+                        await control.until_changed()
+                control.set_busy()
+                await self._follow()
+            await self.progress.store()
+        except DatabaseUnavailable:
+            has_database = False
+            raise
+        finally:
+            if has_database:
+                await self._store_last_checkpoint()  # noqa: ASYNC102 - it is shielded
+            await control.stop_working()  # noqa: ASYNC102 - it is shielded
+
+    def _stalled_pause(self) -> str | None:
+        if self.control.is_paused and self.lag.measure(is_live=False).events:
+            return "resume(): it is paused, and events are left"
+        return None
+
+    async def _follow(self) -> None:
+        """Handle events until the stop signal is set."""
+        stop_signal, progress, lag = self.control.stop_signal, self.progress, self.lag
+        self.control.state = ListenerState.CATCHING_UP
+        async with self.delivery.opened(), self.source.subscribe(after=progress.checkpoint) as events:
+            lag.follow(events)
+            try:
+                while not stop_signal.is_set:
+                    if self.has_all_stored and self.control.state is not ListenerState.LIVE:
+                        if self.delivery.is_past_mark:
+                            await self._go_live()
+                            continue
+                        if self.caught_up is not None:
+                            # It runs between the stored events and the new ones.
+                            with stop_signal.waiting() as progress.waiting:
+                                await trio.sleep_forever()
+                            continue
+                    items: Sequence[Any] = ()
+                    lag.is_receiving = True
+                    with stop_signal.waiting(progress.deadline) as progress.waiting:
+                        items = await (events.next_list_with_notices() if self.has_all_stored else self._read(events))
+                    lag.stop_receiving()
+                    if items:
+                        # `CaughtUp` follows a missing stream, and must come before what is appended after the start.
+                        if not isinstance(items[0], StreamMissing):
+                            self.control.report_started()
+                        await self._receive(items)
+                    elif not stop_signal.is_set and trio.current_time() >= progress.deadline:
+                        await progress.store()
+                await self.delivery.finish()
+            finally:
+                self.has_all_stored = False
+                lag.follow(None)
+
+    async def _read(self, events: CatchUpSubscription[Any]) -> Sequence[Any]:
+        """Return the next stored events or notice. Unlike for new events, the server owes an answer."""
+        with self.waits.of("the server to send the stored events"):
+            return await events.next_list_with_notices()
+
+    async def _go_live(self) -> None:
+        self.control.state = ListenerState.LIVE
+        if self.caught_up is None:
+            await trio.lowlevel.checkpoint()
+            return
+        with self.waits.of("its function caught_up"):
+            await call_handler(self.caught_up, argument="caught_up")
+
+    async def _receive(self, items: Sequence[Any]) -> None:
+        """Deliver some events, or act on a notice."""
+        notice = items[0]
+        if not isinstance(notice, Notice):
+            self.lag.receive(items, is_live=self.has_all_stored)
+            await self.delivery.deliver(items)
+            self.rate.sample(self.progress.handled)
+            return
+        if isinstance(notice, Checkpoint):
+            await self.delivery.skip_to(notice.position)
+        elif isinstance(notice, FellBehind | Reconnected):
+            self.control.state, self.has_all_stored = ListenerState.CATCHING_UP, False
+        elif isinstance(notice, CaughtUp):
+            # Without `caught_up`, a slow event need not hold up the new events of other keys.
+            self.has_all_stored = True
+            self.delivery.mark()
+            self.lag.catch_up()
+        await trio.lowlevel.checkpoint_if_cancelled()

@@ -1,0 +1,118 @@
+"""Logs failures after which a listener tries again: the first, each new cause, and then less and less often."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from math import inf
+from traceback import format_tb
+from typing import TypeVar
+
+import trio
+
+from trio_extreme.listeners.stalls import HANDLER, Waits, describe
+from trio_extreme.net.reminders import PATIENCE, Reminder
+from trio_extreme.operations.base import UNAVAILABLE
+
+logger = logging.getLogger("trio_extreme.listeners")
+
+T = TypeVar("T")
+
+RETRY_DELAY = 1.0
+"""Seconds until a server that did not answer is asked again."""
+
+_MAX_CHANGES = 5
+"""After this many changes of the cause, only one a minute is logged: a text may differ in each attempt."""
+
+_MAX_CHAIN = 5
+"""How many errors of a chain are shown."""
+
+
+class _Series:
+    """Failures that follow one another. The first one is logged."""
+
+    def __init__(self, cause: str) -> None:
+        self.reminder = Reminder()
+        #: The cause that was logged last.
+        self.cause = cause
+        self._logged_at = trio.current_time()
+        self._changes = 0
+
+    def is_to_be_logged(self, cause: str) -> bool:
+        now = trio.current_time()
+        is_news = cause != self.cause and (self._changes < _MAX_CHANGES or now >= self._logged_at + PATIENCE)
+        if not (self.reminder.take() or is_news):
+            return False
+        self._changes += is_news
+        self.cause, self._logged_at = cause, now
+        return True
+
+
+class Outage:
+    """Logs the failed attempts of `who` to reach `what`: its database or the server."""
+
+    def __init__(self, who: str, what: str) -> None:
+        self._who = who
+        self._what = what
+        self._series: _Series | None = None
+
+    def note(self, error: Exception, *, is_new: bool = False) -> None:
+        """Log a failed attempt, if that is due. `is_new` says that an attempt has succeeded since the last one."""
+        if self._series is None or is_new:
+            self._series = _Series(str(error))
+            logger.warning("%s waits for %s: %s", self._who, self._what, error)
+        elif self._series.is_to_be_logged(str(error)):
+            logger.warning(
+                "%s has waited %.0f s for %s: %s", self._who, self._series.reminder.waited, self._what, error
+            )
+
+    async def retry(self, call: Callable[[], Awaitable[T]]) -> T:
+        """Repeat a call until the server answers it."""
+        while True:
+            try:
+                return await call()
+            except UNAVAILABLE as error:
+                self.note(error)
+                await trio.sleep(RETRY_DELAY)
+
+
+def log_further_error(who: str, error: Exception) -> None:
+    """Log an error that came while another one was ending a listener."""
+    logger.error("%s also failed with %s", who, type(error).__name__)
+
+
+class Retries:
+    """Logs the failures of a handler that `Retry` calls again."""
+
+    def __init__(self, waits: Waits) -> None:
+        self._waits = waits
+        self._series: _Series | None = None
+        self._failed_at = -inf
+
+    def note(self, wait: object, error: Exception, retries: int) -> None:
+        """Note that the call with this key in `Waits.open` has failed, after this many retries."""
+        _, given = self._waits.open[wait]
+        self._waits.open[wait] = f"{HANDLER}, where attempt {retries + 1} has raised {type(error).__name__}", given
+        cause, quiet = _traceback(error), trio.current_time() - self._failed_at
+        self._failed_at = trio.current_time()
+        if self._series is None or (not retries and quiet >= PATIENCE):
+            self._series = _Series(cause)
+        # `Waits` reminds of one event that keeps failing.
+        elif (retries and cause == self._series.cause) or not self._series.is_to_be_logged(cause):
+            return
+        msg = "%s retries %s, whose handler raised %s\n%s"
+        logger.warning(msg, self._waits.who, describe(given), type(error).__name__, cause)
+
+
+def _traceback(error: BaseException) -> str:
+    """Return the traceback of an error and its causes, without their texts, which may quote the event's data."""
+    parts: list[str] = []
+    each: BaseException | None = error
+    while each is not None and len(parts) < _MAX_CHAIN:
+        frames = "".join(format_tb(each.__traceback__))
+        parts.append(f"Traceback (most recent call last):\n{frames}{type(each).__name__}")
+        if isinstance(each, BaseExceptionGroup):
+            each = each.exceptions[0]
+        else:
+            each = each.__cause__ if each.__suppress_context__ else each.__context__
+    return "\n\nThat led to:\n\n".join(reversed(parts))

@@ -1,0 +1,142 @@
+"""Converting the bodies of typed events, dataclasses and pydantic models, to and from JSON.
+
+pydantic does the work. It is an extra and slow to import, so it is loaded when the first class is used.
+"""
+
+from __future__ import annotations
+
+from codecs import BOM_UTF8
+from dataclasses import is_dataclass
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any
+
+from trio_extreme.errors import InvalidArgument
+from trio_extreme.model.extras import is_installed
+from trio_extreme.model.typed.body_checks import BodyCheck
+from trio_extreme.model.typed.body_differences import Comparison
+from trio_extreme.model.typed.decimals import Decimals
+from trio_extreme.model.typed.lost_digits import LostDigits
+from trio_extreme.model.typed.shapes import UNTYPED, Shape, shape_of
+from trio_extreme.model.typed.unread_fields import Spellings, warn_of_fields_without_init
+from trio_extreme.model.typed.unreadable import first_refusal
+
+if TYPE_CHECKING:
+    from pydantic import TypeAdapter
+
+
+class Converter:
+    """pydantic's adapter for one class, and what is known of its fields."""
+
+    def __init__(self, adapter: TypeAdapter[Any]) -> None:
+        self.adapter = adapter
+        self.shape = shape_of(adapter.core_schema)
+        self._validate = adapter.validator.validate_json
+        self._decimals = Decimals(self.shape) or None
+        self._lost_digits = LostDigits(self.shape) or None
+        self._spellings = Spellings(self.shape) or None
+        warn_of_fields_without_init(self.shape)
+
+    def read(self, data: bytes) -> Any:
+        """Return JSON as an instance of the class. Raises pydantic's `ValidationError` if it does not fit."""
+        data = json_in(data)
+        quoted = None if self._decimals is None else self._decimals.quote(data)
+        body = None if quoted is None else self._read_if_valid(quoted)
+        is_refused = quoted is not None and body is None
+        if body is None:
+            body = self._validate(data)
+        if self._lost_digits is not None and not is_refused:
+            self._lost_digits.check(data, body)
+        if self._spellings is not None:
+            self._spellings.check(data)
+        return body
+
+    def _read_if_valid(self, data: bytes) -> Any:
+        try:
+            return self._validate(data)
+        except ValueError:
+            # A class with two decimal places refuses 19.899999999999999, but takes the float that it stands for.
+            return None
+
+
+def json_in(data: bytes) -> bytes:
+    """Return the JSON in the data of an event: without a byte order mark, and `{}` if there is no data."""
+    return data.removeprefix(BOM_UTF8) or b"{}"
+
+
+def converter(argument: str, cls: object) -> Converter:
+    """Return the converter for a dataclass or model. Raises `InvalidArgument` for anything else."""
+    if not isinstance(cls, type):
+        raise InvalidArgument(f"{argument} must be a class, not an instance of {type(cls).__name__}")
+    return _converter(argument, cls)
+
+
+def to_json_value(body: object) -> object:
+    """Return a body as dictionaries, lists, strings and numbers."""
+    if isinstance(body, type):
+        raise InvalidArgument(f"body must be an instance, not the class {body.__name__}")
+    adapter = converter("body", type(body)).adapter
+    try:
+        # Dataclasses do not check their fields. A wrong value would be stored for ever, and fail in every reader.
+        return adapter.dump_python(body, mode="json", by_alias=True, round_trip=True, warnings="error")
+    except ValueError as error:
+        raise InvalidArgument(f"body cannot be written as a {type(body).__name__}: {error}") from error
+
+
+def from_json(cls: object, data: bytes) -> Any:
+    """Return JSON as an instance of a class. Raises pydantic's `ValidationError` if it does not fit."""
+    return converter("cls", cls).read(data)
+
+
+def check_written(body: object, data: bytes) -> None:
+    """Raise `InvalidArgument` if a value of a body has the wrong type, or is missing in the JSON that it became."""
+    try:
+        problem = BodyCheck(data, _shape_of).find_problem(body)
+    except RecursionError:
+        # pydantic writes deeper bodies than Python's stack lets us follow.
+        return
+    if problem:
+        raise InvalidArgument(f"body cannot be written as a {type(body).__name__}: {problem}")
+
+
+def why_unreadable(body: object, data: bytes) -> str | None:
+    """Return why the class of a body does not read its JSON back as the same body, or None if it does."""
+    from pydantic import ValidationError  # noqa: PLC0415 - see the module's docstring
+
+    name = type(body).__name__
+    try:
+        read = from_json(type(body), data)
+    except ValidationError as error:
+        return first_refusal(error)
+    except Exception as error:  # noqa: BLE001 - it comes from a validator of the class
+        return f"{name} raises {type(error).__name__}"
+    path = Comparison(_shape_of, lambda: to_json_value(read) == to_json_value(body)).find_difference(body, read)
+    return None if path is None else f"{name}{path} comes back as another value"
+
+
+@lru_cache(maxsize=4096)
+def _shape_of(cls: type) -> Shape:
+    try:
+        return converter("body", cls).shape
+    except InvalidArgument:
+        # In a field without a type, pydantic also writes dataclasses whose annotations it does not understand.
+        return UNTYPED
+
+
+@lru_cache(maxsize=4096)
+def _converter(argument: str, cls: type) -> Converter:
+    try:
+        import pydantic  # noqa: PLC0415 - see the module's docstring
+    except ImportError as error:
+        if is_installed("pydantic"):
+            raise
+        msg = f"{argument}: typed events such as {cls.__name__} need pydantic: pip install 'trio-extreme[pydantic]'"
+        raise InvalidArgument(msg) from error
+    if not is_dataclass(cls) and not issubclass(cls, pydantic.BaseModel):
+        raise InvalidArgument(f"{argument} must be a dataclass or a pydantic model, not {cls.__name__}")
+    try:
+        adapter: TypeAdapter[Any] = pydantic.TypeAdapter(cls)
+        # An annotation that cannot be resolved would otherwise fail at the first event.
+        adapter.rebuild(raise_errors=True)
+    except (pydantic.PydanticUserError, NameError) as error:
+        raise InvalidArgument(f"{argument}: pydantic cannot convert {cls.__name__}: {error}") from error
+    return Converter(adapter)
