@@ -21,7 +21,7 @@ WITH_SLOW = ["-n", "2", "-m", "not long and not postgres and not proxies"]
 # The slow tests run the examples in these. The README's test command has no time to install them.
 FRAMEWORKS = "tests/examples/requirements.txt"
 # We rely on internals of these, and have no upper bounds.
-NEWEST = ["trio", "psycopg[binary]", "pydantic", "protobuf"]
+NEWEST = ["trio", "psycopg[binary]", "pydantic", "protobuf", "sqlalchemy", "django"]
 # A long test is not taken for one that hangs.
 PATIENT = ["-o", "faulthandler_timeout=1800"]
 
@@ -64,7 +64,7 @@ def lowest_requirements() -> list[str]:
 
 @nox.session(python=PYTHONS[-1], reuse_venv=False)
 def newest(session: nox.Session) -> None:
-    """The test suite with the latest releases or pre-releases of NEWEST. It needs PostgreSQL and PgBouncer."""
+    """The test suite with the latest releases or pre-releases of NEWEST. It needs the database servers."""
     session.install("-e", ".[test]", "-r", FRAMEWORKS)
     # A second step, so that the upper bounds of other packages hold nothing back.
     session.install("--upgrade", "--pre", *NEWEST)
@@ -74,7 +74,7 @@ def newest(session: nox.Session) -> None:
 
 @nox.session(python=LOWEST_PYTHON)
 def postgres(session: nox.Session) -> None:
-    """The tests that start a real PostgreSQL, also the long ones. Its programs must be installed."""
+    """The tests that start a real PostgreSQL or MariaDB, also the long ones. Their programs must be installed."""
     session.install("-e", ".[test]", "-r", FRAMEWORKS)
     session.run("pytest", "-m", "postgres", *PATIENT, *session.posargs)
 

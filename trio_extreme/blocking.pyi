@@ -1187,8 +1187,9 @@ class TransactionalCheckpoints(Checkpoints, Generic[_Db]):
     """A store in the database that the handler writes to. The handler is `handle(event, db)`; each event counts once.
 
     Your own store needs `load`, `begin` and `replace`. They raise `DatabaseUnavailable` for a database that may come
-    back, and the listener then waits for it. Any other error of theirs ends the listener, whatever `on_error` says.
-    Several threads may call them at the same time, also with the same name.
+    back, and the listener then waits for it. Any other error of theirs ends the listener, whatever `on_error` says,
+    except an `IntegrityError` at the commit, which counts as the handler's. Several threads may call them at the same
+    time, also with the same name.
     """
 
     @abstractmethod

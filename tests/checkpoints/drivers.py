@@ -3,6 +3,7 @@
 import asyncio
 import threading
 from contextlib import asynccontextmanager, contextmanager, suppress
+from urllib.parse import urlsplit
 from uuid import uuid4
 
 import pytest
@@ -96,6 +97,13 @@ class Django:
         url = address() if callable(address) else address
         if url.startswith("sqlite"):
             database = {"ENGINE": "django.db.backends.sqlite3", "NAME": url.removeprefix("sqlite:///")}
+        elif url.startswith("mysql"):
+            import pymysql  # noqa: PLC0415 - see above
+
+            pymysql.install_as_MySQLdb()
+            parts = urlsplit(url)
+            database = {"ENGINE": "django.db.backends.mysql", "NAME": parts.path[1:], "HOST": parts.hostname}
+            database |= {"PORT": parts.port, "USER": parts.username, "PASSWORD": parts.password}
         else:
             options = conninfo_to_dict(url) | more.pop("OPTIONS", {})
             if callable(address):
@@ -132,6 +140,12 @@ DRIVERS = {
 }
 ALCHEMY = ["asyncpg", "async-psycopg", "psycopg", "psycopg2"]
 LENDING = [*ALCHEMY, "django"]
+MYSQL_DRIVERS = {
+    "pymysql": Alchemy(BLOCKING, "pymysql"),
+    "connector": Alchemy(BLOCKING, "mysqlconnector"),
+    "aiomysql": Alchemy(AIO, "aiomysql"),
+    "django": Django(),
+}
 
 
 def each_driver(names=DRIVERS):

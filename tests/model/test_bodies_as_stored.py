@@ -45,7 +45,7 @@ from trio_extreme import (
     TrioExtremeError,
     UnreadableEvent,
 )
-from trio_extreme.model import shapes
+from trio_extreme.model.typed import shapes
 from trio_extreme.testing import recorded
 
 LONG = "1.123456789012345678901234567"

@@ -93,7 +93,7 @@ class Sender:
         def describe() -> Wait:
             return Wait(call, f"an answer from {call.address or self.address}: {refusal or call.action}")
 
-        with trio.move_on_after(settings.operation_timeout) as scope, describing_waits(describe):
+        with trio.move_on_after(settings.operation_timeout) as scope, describing_waits(describe):  # noqa: ASYNC912
             self._calls.add(scope)
             try:
                 for delay in backoff(_FIRST_DELAY, _LONGEST_DELAY):

@@ -14,8 +14,9 @@ class DjangoCheckpoints(DriverStore[Any]):
     """A store for the handlers of a `blocking.Listener` that write through Django. Each event counts exactly once.
 
     The handler is `handle(event, db)`, and runs in `transaction.atomic(using)`. Models find that transaction by
-    themselves; `db` is Django's connection, for raw SQL. Functions given to `transaction.on_commit` run in a worker
-    thread, and their errors end the listener.
+    themselves; `db` is Django's connection, for raw SQL. The thread's other connections are closed as between
+    requests. Functions given to `transaction.on_commit` run after the commit, with the thread's own connection. If one
+    raises, those of the other events still run, and then the listener ends with `CheckpointError`.
 
     Each listener has one connection of its own, with the settings of the alias, and never from its pool. On PostgreSQL
     it has the table, the lock and the promises of `PostgresCheckpoints`, and `schema` and `timeout` mean the same. On

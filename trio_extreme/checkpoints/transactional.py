@@ -7,7 +7,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Generic, TypeVar
 
-from trio_extreme.checkpoints.base import CheckpointMoved, Checkpoints
+from trio_extreme.checkpoints.base import CheckpointMoved, Checkpoints, DatabaseUnavailable
+from trio_extreme.errors import CheckpointError
 
 Db = TypeVar("Db")
 
@@ -16,12 +17,25 @@ class RollBack(Exception):
     """Raised in the block of a transaction to end it without a commit."""
 
 
+class CommitRejected(CheckpointError):
+    """A deferred constraint has failed at the commit. The driver's error is the cause."""
+
+
+class AfterCommitError(CheckpointError):
+    """The transaction is committed, and a function that was to run after it has raised the cause."""
+
+
+class StalePlan(DatabaseUnavailable):
+    """A prepared statement may be outdated. The transaction can be retried at once, and then gets new ones."""
+
+
 class TransactionalCheckpoints(Checkpoints, Generic[Db]):
     """A store in the database that the handler writes to. The handler is `handle(event, db)`; each event counts once.
 
     Your own store needs `load`, `begin` and `replace`. They raise `DatabaseUnavailable` for a database that may come
-    back, and the listener then waits for it. Any other error of theirs ends the listener, whatever `on_error` says.
-    Several tasks may call them at the same time, also with the same name.
+    back, and the listener then waits for it. Any other error of theirs ends the listener, whatever `on_error` says,
+    except an `IntegrityError` at the commit, which counts as the handler's. Several tasks may call them at the same
+    time, also with the same name.
     """
 
     @abstractmethod

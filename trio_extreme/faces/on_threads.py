@@ -164,7 +164,7 @@ class ThreadCall(Call):
 
     @staticmethod
     async def result_of(function: object, returned: Any, argument: str) -> Any:
-        if isawaitable(returned):
+        if returned is not None and isawaitable(returned):
             if iscoroutine(returned):
                 returned.close()
             msg = f"{argument} must be a plain function in blocking code; {function!r} is async: write def"

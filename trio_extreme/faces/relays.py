@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from dataclasses import dataclass
 from functools import partial
 from inspect import Signature, isawaitable, signature
@@ -49,33 +49,38 @@ class Relay:
             return None
 
     def __call__(self, *args: Any) -> Awaitable[Any]:
-        if args and isinstance(args[-1], FrameworkTransaction):
-            return self._lend(args[-1], args[:-1])
+        if args and isinstance(transaction := args[-1], FrameworkTransaction):
+            # In a batch, this runs where the caller is already.
+            if not transaction.is_visited:
+                return transaction.visit(partial(self, *args))
+            context = copy_context()
+            return run_in(context, partial(self._call_with_db, transaction, context, args[:-1]))
         call = current_call.get()
         function = partial(self._call, call.result_of, args)
         return call.callback(call, function, is_isolated=self.is_isolated, is_concurrent=self.is_concurrent).wait()
 
-    async def _lend(self, transaction: FrameworkTransaction, args: tuple[Any, ...]) -> Any:
-        """Call the function with the `db` of a framework. In a batch, this runs where the caller is already."""
-        if not transaction.is_visited:
-            return await transaction.visit(partial(self._lend, transaction, args))
-        call = cast("Call", transaction.caller)
+    async def _call_with_db(self, transaction: FrameworkTransaction, context: Context, args: tuple[Any, ...]) -> Any:
+        """Call the function with the `db` of a framework, and flush that in its context, which hooks may read."""
+        call, connection = cast("Call", transaction.caller), transaction.connection
         if call.loop is None:
             # Nothing else ends a long batch of blocking code.
             await call.checkpoint()
-        result = await run_in(copy_context(), partial(self._call, call.result_of, (*args, transaction.db)))
-        if result is not STOP:
-            await transaction.flush()
+        result = await call.result_of(self.function, self._invoke((*args, connection.open_db())), self.argument)
+        if result is not STOP and (hook := await connection.close_db()) is not None:
+            transaction.hooks.append(partial(run_in, context, hook))
         return result
 
-    async def _call(self, result_of: Callable[..., Awaitable[Any]], args: tuple[Any, ...]) -> Any:
+    def _invoke(self, args: tuple[Any, ...]) -> Any:
         try:
-            result = self.function(*map(self.convert, args))
+            return self.function(*args)
         except TypeError:
             if self.argument == "handle":
                 # As in `Handlers`: it may have been registered after the listener checked them.
                 check_parameters(self.function, "event", *["db"] * (len(args) - 1))
             raise
+
+    async def _call(self, result_of: Callable[..., Awaitable[Any]], args: tuple[Any, ...]) -> Any:
+        result = self._invoke(tuple(map(self.convert, args)))
         if not self.may_be_plain:
             return await result_of(self.function, result, self.argument)
         if isawaitable(result):
@@ -91,6 +96,8 @@ class RelayedHandlers(Handlers):
         super().__init__()
         self._handlers = handlers
         self._relay = relay
+        # By the `id` of its function, which it keeps alive. Not every callable can be hashed.
+        self._relays: dict[int, Relay] = {}
         self._is_plain = type(handlers).__call__.__module__.startswith("trio_extreme.")
         if self._is_plain:
             # For the check of their parameters.
@@ -103,7 +110,11 @@ class RelayedHandlers(Handlers):
         if not self._is_plain:
             return self._relay(self._handlers), event
         handler, event = self._handlers._find(event)  # noqa: SLF001 - the same class
-        return (handler if handler is ignore else self._relay(handler)), event
+        if handler is ignore:
+            return handler, event
+        if id(handler) not in self._relays:
+            self._relays[id(handler)] = self._relay(handler)
+        return self._relays[id(handler)], event
 
 
 @asynccontextmanager

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any
 
 import trio
@@ -43,6 +44,7 @@ class CheckpointedHandler(GuardedHandler):
         )
         self.progress = progress
         self._handling = progress.handling
+        progress.on_retry = partial(setattr, self, "last_error")
 
     async def try_once(self, batch: list[Event]) -> bool:
         """Call the handler without applying `on_error` or STOP. Return whether the batch was handled."""
@@ -189,8 +191,10 @@ class SharedTransactionDelivery(BatchDelivery):
                     return False
             elif await self.handler.try_once(part):
                 self._progress.advance(part[-1].checkpoint, len(part))
+            elif (failed := self._in_turn.index) is None:
+                # The commit has failed, and does not say for which event.
+                parts += [[event] for event in reversed(part)]
             else:
-                failed = self._in_turn.index
                 parts += filter(None, [part[failed + 1 :], part[failed : failed + 1], part[:failed]])
         return not parts  # noqa: ASYNC910 - `deliver` lets other tasks run
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from enum import Enum
 from functools import partial
 from inspect import isasyncgenfunction, isawaitable, isgeneratorfunction, signature
@@ -183,8 +182,8 @@ class InTurn:
     """A handler for lists that passes on one event after another, until one fails or returns STOP."""
 
     def __init__(self, handle: Callable[..., Awaitable[object]]) -> None:
-        #: The index of the event that was passed on last.
-        self.index = 0
+        #: The index of the event that was passed on last, or None once all are handled.
+        self.index: int | None = 0
         self._handle = handle
 
     async def __call__(self, events: list[Event], *more: Any) -> object:
@@ -200,14 +199,17 @@ class InTurn:
                 pass
             if await self._handle(event, *more) is STOP:
                 return STOP
+        self.index = None
         return None  # noqa: ASYNC910 - the listener lets other tasks run
 
     def _decode(self, event: Event) -> tuple[Callable[..., Awaitable[object]], Event]:
         """Return the call for an event. Decoding a batch at once is much faster than between its statements."""
         if isinstance(self._handle, Handlers):
             # An event that cannot be decoded raises again when it is its turn.
-            with suppress(Exception):
+            try:
                 return self._handle._find(event)  # noqa: SLF001 - no part of the interface
+            except Exception:  # noqa: BLE001, S110 - `suppress` would cost three calls for each event
+                pass
         return self._handle, event
 
     async def _call_each(
@@ -217,6 +219,7 @@ class InTurn:
             self.index = index
             if await handle(event, transaction) is STOP:
                 return STOP
+        self.index = None
         return None  # noqa: ASYNC910 - this is not Trio's thread
 
 

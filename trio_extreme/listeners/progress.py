@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from math import inf
 
 import trio
@@ -44,6 +45,8 @@ class Progress:
         self.checkpoint: int | Position | None = None
         self.stored: int | Position | None = None
         self.ended = False
+        #: Gets the error of a transaction that is retried at once.
+        self.on_retry: Callable[[Exception], object] = id
         #: The number of handled events at which the checkpoint is stored at the latest.
         self.max_unstored = events
         #: The number of events that were handled since the listener was created.

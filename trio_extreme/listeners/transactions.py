@@ -6,22 +6,32 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from math import inf
-from typing import Any
+from typing import Any, cast
 
 import trio
 
 from trio_extreme.checkpoints.base import CheckpointMoved, DatabaseUnavailable
-from trio_extreme.checkpoints.transactional import RollBack, TransactionalCheckpoints
+from trio_extreme.checkpoints.sql.errors import is_rejected_data
+from trio_extreme.checkpoints.transactional import (
+    AfterCommitError,
+    CommitRejected,
+    RollBack,
+    StalePlan,
+    TransactionalCheckpoints,
+)
 from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.handlers import STOP, call_handler
 from trio_extreme.listeners.partitions.layouts import refuse_partitions
 from trio_extreme.listeners.progress import STORING, Progress, is_before
 from trio_extreme.listeners.retry_logging import log_further_error
+from trio_extreme.listeners.stalls import describe
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import Position
 from trio_extreme.net.nursery import open_first_error_nursery
 
 _WATCH_INTERVAL = 1.0
+
+_NOT_RETURNED = object()
 
 _Handle = Callable[..., Awaitable[object]]
 
@@ -41,8 +51,12 @@ class TransactionalProgress(Progress):
 
     async def handle(self, handle: _Handle, given: Any) -> object:
         """Call a handler in a transaction that moves the checkpoint past its event, or its list of events."""
-        checkpoint = (given[-1] if isinstance(given, list) else given).checkpoint
-        return await self._transact(checkpoint, handle, given)
+        events = given if isinstance(given, list) else [given]
+        try:
+            return await self._transact(events[-1].checkpoint, handle, given)
+        except AfterCommitError:
+            self.advance(events[-1].checkpoint, len(events))
+            raise
 
     async def handle_again(self, handle: _Handle, given: Any) -> object:
         """Call a handler in a transaction that leaves the checkpoint where it is."""
@@ -113,9 +127,11 @@ class TransactionalProgress(Progress):
             if standby or not self.is_rivals(self.stored, self._from_text(text)):
                 raise CheckpointMoved.of(self.name, self._store)
 
-    async def _transact(self, checkpoint: int | Position, handle: _Handle, given: Any) -> object:
+    async def _transact(
+        self, checkpoint: int | Position, handle: _Handle, given: Any, *, is_first: bool = True
+    ) -> object:
         text = self._to_text(checkpoint)
-        outcome: object = None
+        outcome: object = _NOT_RETURNED
         handlers_error = None
         self._transactions += 1
         self._in_transaction = True
@@ -130,18 +146,17 @@ class TransactionalProgress(Progress):
                     raise RollBack  # noqa: TRY301 - it has to pass through the store's context manager
         except RollBack:
             return STOP
-        except DatabaseUnavailable:
-            self._in_doubt = self._from_text(text)
-            raise
         except Exception as error:
-            if error is handlers_error or isinstance(error, CheckpointError):
-                raise
-            # Two replicas that both insert the first checkpoint make one of them fail.
-            with suppress(DatabaseUnavailable):
-                await self.confirm()  # noqa: ASYNC120 - the next run meets the same error
-            # `on_error` applies to any other class.
-            msg = f"checkpoint {self.name!r} of {self._store}: the transaction failed with {type(error).__name__}"
-            raise CheckpointError(msg) from error
+            if is_first and isinstance(error, StalePlan):
+                self.on_retry(error)
+                return await self._transact(checkpoint, handle, given, is_first=False)  # noqa: ASYNC120 - it is retried
+            if isinstance(error, DatabaseUnavailable):
+                self._in_doubt = self._from_text(text)
+            elif isinstance(error, AfterCommitError):
+                self.stored, self._stored_text = checkpoint, text
+            elif error is not handlers_error:
+                await self._explain(error, None if outcome is _NOT_RETURNED else given)  # noqa: ASYNC120 - as above
+            raise
         finally:
             self._in_transaction = False
         if handlers_error is not None:
@@ -149,6 +164,24 @@ class TransactionalProgress(Progress):
             raise CheckpointError(msg) from handlers_error
         self.stored, self._stored_text = checkpoint, text
         return outcome
+
+    async def _explain(self, error: Exception, handled: Any) -> None:
+        """Raise another error for one of the store, unless it fits. `handled` is what the failed commit had."""
+        if isinstance(error, CommitRejected) and handled is not None:
+            error = cast("Exception", error.__cause__)
+        elif isinstance(error, CheckpointError):
+            return
+        else:
+            # Two replicas that both insert the first checkpoint make one of them fail.
+            with suppress(DatabaseUnavailable):
+                await self.confirm()
+            if handled is None or not is_rejected_data(error):
+                # `on_error` applies to any other class.
+                msg = f"checkpoint {self.name!r} of {self._store}: the transaction failed with {type(error).__name__}"
+                raise CheckpointError(msg) from error
+        is_single = isinstance(handled, list) and len(handled) == 1
+        error.add_note(f"the commit of {describe(handled[0] if is_single else handled)} has failed")
+        raise error from error.__cause__
 
 
 async def _nothing(*_: object) -> None:

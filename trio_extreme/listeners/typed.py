@@ -6,9 +6,11 @@ from copy import copy
 from functools import cache
 from typing import Any, Generic, TypeVar
 
-from trio_extreme.model.events import Event
+from trio_extreme.model.events import Event, LogEvent, PushedEvent
 
 T = TypeVar("T")
+
+_WITHOUT_MORE_SLOTS = (Event, PushedEvent, LogEvent)
 
 
 class TypedEvent(Event, Generic[T]):
@@ -31,9 +33,17 @@ class TypedEvent(Event, Generic[T]):
 def with_body(event: Event, body: T) -> TypedEvent[T]:
     """Return a copy of an event that has a `body`."""
     # A copy, because other handlers may get the same event with another class.
-    typed: Any = copy(event)
-    if not isinstance(event, TypedEvent):
-        typed.__class__ = _typed_class(typed.__class__)
+    typed: Any
+    kind: type = type(event)
+    if kind in _WITHOUT_MORE_SLOTS:
+        # `copy` would take as long as parsing the body.
+        typed = object.__new__(_typed_class(kind))
+        typed._record, typed._resolved = event._record, event._resolved  # noqa: SLF001 - the same class
+        typed.number, typed.type, typed.data = event.number, event.type, event.data
+    else:
+        typed = copy(event)
+        if not isinstance(event, TypedEvent):
+            typed.__class__ = _typed_class(typed.__class__)
     typed.body = body
     return typed  # type: ignore[no-any-return]
 

@@ -20,7 +20,7 @@ import trio
 from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.drivers.callers import until_loop_runs
 from trio_extreme.checkpoints.drivers.jobs import Job, Start, start_in_thread
-from trio_extreme.checkpoints.sql.errors import Cause, classify, classify_login, code_of, first_line, is_operational
+from trio_extreme.checkpoints.sql.errors import Cause, classify, classify_login, first_line
 from trio_extreme.checkpoints.sql.statements import Result
 from trio_extreme.errors import CheckpointError
 
@@ -57,6 +57,8 @@ class Database(ABC):
     source_of_address = "the dsn"
     #: Whether a framework logs in. It sends statements too, and its driver's time limit is not the store's to set.
     has_framework = False
+    #: Whether the rest of the program uses the store's connection too, and can end its transaction.
+    shares_connection = False
 
     def __init__(self, timeout: float) -> None:
         self.timeout = timeout
@@ -117,13 +119,13 @@ class Database(ABC):
     def _explain(self, error: Exception) -> CheckpointError:
         if not self._has_connected and classify(error, self.dialect, is_pooled=True) is Cause.SHARED_SESSION:
             return self.wrong_pool()
-        is_known = is_operational(error) or bool(code_of(error))
+        cause = classify_login(error)
         # Any other text may quote the address.
-        reason = first_line(error) if is_known else f"connecting raised {type(error).__name__}"
-        if not self._has_connected and (not is_known or classify_login(error) is Cause.PERMANENT):
+        reason = f"connecting raised {type(error).__name__}" if cause is Cause.STATEMENT else first_line(error)
+        if not self._has_connected and not cause.is_transient:
             return CheckpointError(f"{self.title} refuses the connection: {reason}; check {self.source_of_address}")
-        is_silent = is_known and classify_login(error) is Cause.OPERATIONAL
-        return (Unreachable if is_silent else DatabaseUnavailable)(f"{self.title} cannot be reached: {reason}")
+        kind = Unreachable if cause is Cause.OPERATIONAL else DatabaseUnavailable
+        return kind(f"{self.title} cannot be reached: {reason}")
 
 
 class Connection(ABC):
@@ -147,6 +149,9 @@ class Connection(ABC):
         #: The id of PostgreSQL's process for the session, once it was asked for.
         self.pid = 0
         self._pid_of_handshake = _pid_of(driver) if database.is_postgres else 0
+        #: The blocking function that was started last.
+        self.job: Job[Any] | None = None
+        self._is_abandoned = False
         self._start = start
         # libpq closes its own descriptor in any thread, and the number may then belong to another file.
         has_socket = database.is_postgres and hasattr(driver, "fileno")
@@ -160,7 +165,10 @@ class Connection(ABC):
         return await self.wait_for(self.start(partial(function, *args)))
 
     def start(self, function: Callable[[], T]) -> Job[T]:
-        return Job(function, self._start)
+        if self._is_abandoned:
+            raise DatabaseUnavailable(f"{self.database.title} is unavailable: {self.end_reason}")
+        self.job = job = Job(function, self._start)
+        return job
 
     async def wait_for(self, job: Job[T]) -> T:
         try:
@@ -192,6 +200,10 @@ class Connection(ABC):
         if self._socket is not None:
             with suppress(OSError):
                 self._socket.shutdown(socket.SHUT_RDWR)
+        elif self.database.dialect not in ("postgresql", "sqlite") and self.job and not self.job.done.is_set():
+            # These drivers do not show their socket, so the call is left behind with its connection.
+            self._is_abandoned = True
+            self.job.give_up(f"{self.database.title} is unavailable: {reason}", then=self.close_soon)
 
     def close_soon(self) -> None:
         """Close a connection that nobody uses. Any thread may call this."""
@@ -232,6 +244,12 @@ class Connection(ABC):
         return self.end_reason is not None or self._is_closed()
 
     # --- these block
+
+    def forget_plans(self) -> None:
+        """Drop the driver's prepared statements. psycopg does that at each rollback."""
+        self.begin()
+        self.execute("SELECT 1")
+        self.roll_back()
 
     def fetch(self, sql: str, *parameters: object) -> list[tuple[Any, ...]]:
         return self.execute(sql, *parameters).rows

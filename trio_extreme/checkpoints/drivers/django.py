@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 from django.db import InterfaceError, connections, transaction  # pyright: ignore[reportMissingImports]
 
 from trio_extreme.checkpoints.drivers import base
 from trio_extreme.checkpoints.drivers.base import Status
-from trio_extreme.checkpoints.drivers.framework import FrameworkConnection, require_api
+from trio_extreme.checkpoints.drivers.framework import FrameworkConnection, Hook, require_api
 from trio_extreme.checkpoints.drivers.jobs import Start, start_in_thread
 from trio_extreme.checkpoints.sql.session import check_statement
 from trio_extreme.checkpoints.sql.statements import Result
@@ -68,10 +69,39 @@ class Connection(FrameworkConnection):
         self._atomic: Any = None
         # After a rollback that fails, `atomic` would connect again, beyond the reach of `cut`.
         wrapper.connect = _refuse_to_connect
+        wrapper.close_if_unusable_or_obsolete = _keep_open
         wrapper.execute_wrappers.append(self._watch_statement)
 
-    def in_use(self) -> Any:
-        return _in_place(self._wrapper)
+    @contextmanager
+    def in_handlers(self) -> Iterator[None]:
+        wrapper = self._wrapper
+        # Handlers may close the thread's connections, as Celery does around a task. Ours holds the lock.
+        wrapper.close = _keep_open
+        try:
+            with _in_place(wrapper), self.after_handlers():
+                yield
+        finally:
+            del wrapper.close
+
+    @contextmanager
+    def after_handlers(self) -> Iterator[None]:
+        _close_old_connections()
+        try:
+            yield
+        finally:
+            _close_old_connections()
+
+    def open_db(self) -> object:
+        return self._wrapper
+
+    async def close_db(self) -> Hook | None:
+        # Otherwise the commit would run them, and their errors would look like the database's.
+        functions, self._wrapper.run_on_commit = self._wrapper.run_on_commit, []
+        return partial(self._run_on_commit, functions) if functions else None
+
+    async def _run_on_commit(self, functions: list[object]) -> None:
+        self._wrapper.run_on_commit = functions
+        self._wrapper.run_and_clear_commit_hooks()
 
     def execute(self, sql: str, *parameters: object) -> Result:
         self._refuse_if_lost()
@@ -82,7 +112,7 @@ class Connection(FrameworkConnection):
     def begin(self) -> None:
         self._refuse_if_lost()
         atomic = transaction.atomic(self._wrapper.alias)
-        with self.in_use():
+        with _in_place(self._wrapper):
             atomic.__enter__()
         self._atomic = atomic
 
@@ -101,9 +131,6 @@ class Connection(FrameworkConnection):
         # `atomic` would roll back without a word.
         return Status.FAILED if self._wrapper.get_rollback() else super().status()
 
-    def _find_db(self) -> object:
-        return self._wrapper
-
     def _is_in_transaction(self) -> bool:
         return self._atomic is not None
 
@@ -121,7 +148,7 @@ class Connection(FrameworkConnection):
     def _leave(self, error: Exception | None) -> None:
         atomic, self._atomic, self._report = self._atomic, None, None
         if atomic is not None:
-            with self.in_use():
+            with _in_place(self._wrapper):
                 atomic.__exit__(None if error is None else type(error), error, None)
 
     def _watch_statement(self, execute: Callable[..., object], sql: str, *args: object) -> object:
@@ -133,6 +160,17 @@ class Connection(FrameworkConnection):
         except Exception as error:
             self._report(error)
             raise
+
+
+def _keep_open() -> None:
+    """Do nothing instead of closing the store's connection."""
+
+
+def _close_old_connections() -> None:
+    """Do what Django does before and after a request, except to a connection that the caller has in a transaction."""
+    for each in connections.all(initialized_only=True):
+        if not each.in_atomic_block:
+            each.close_if_unusable_or_obsolete()
 
 
 def _refuse_to_connect() -> None:

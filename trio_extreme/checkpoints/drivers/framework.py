@@ -7,16 +7,22 @@ heartbeats past the framework, whose objects belong to the handler meanwhile.
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractContextManager, closing, nullcontext
-from typing import Any
+from typing import Any, TypeAlias
+
+import trio
 
 from trio_extreme.checkpoints.drivers.base import Connection, Status
 from trio_extreme.checkpoints.drivers.callers import Caller, find_caller
 from trio_extreme.checkpoints.sql.driver_session import DriverSession
 from trio_extreme.checkpoints.sql.errors import IN_FAILED_TRANSACTION, code_of
 from trio_extreme.checkpoints.sql.session import Access
+from trio_extreme.checkpoints.transactional import AfterCommitError
 from trio_extreme.errors import InvalidArgument
+
+Hook: TypeAlias = Callable[[], Coroutine[Any, Any, None]]
+"""Runs the `on_commit` or `after_commit` functions of one call of a handler."""
 
 # libpq's numbers for the states of a transaction.
 _STATUSES = {0: Status.ENDED, 3: Status.FAILED}
@@ -39,17 +45,25 @@ class FrameworkConnection(Connection):
     #: Takes the errors of the handler's statements, while the handler has the connection.
     _report: Callable[[BaseException], None] | None = None
 
-    def lend(self, report: Callable[[BaseException], None]) -> object:
-        """Return the handler's `db` for the transaction that has begun. `commit` and `roll_back` end the loan."""
+    def lend(self, report: Callable[[BaseException], None]) -> None:
+        """Let handlers use the transaction that has begun, until `commit` or `roll_back`."""
         self._report = report
-        return self._find_db()
 
-    def in_use(self) -> AbstractContextManager[object]:
-        """Return a context manager that lets the framework find this connection in the current thread."""
+    def in_handlers(self) -> AbstractContextManager[object]:
+        """Return a context manager for the thread that calls the handlers of a transaction."""
         return nullcontext()
 
-    async def flush(self) -> None:
-        """Send the changes that the framework has only noted so far. It is awaited where the caller is."""
+    def after_handlers(self) -> AbstractContextManager[object]:
+        """Return a context manager for the thread that runs their hooks after the commit."""
+        return nullcontext()
+
+    @abstractmethod
+    def open_db(self) -> object:
+        """Return the `db` for one call of a handler."""
+
+    @abstractmethod
+    async def close_db(self) -> Hook | None:
+        """Flush that call's changes, where the caller is. Return what has to run after the commit."""
 
     async def heartbeat(self) -> bool:
         async with self.lock:
@@ -70,9 +84,6 @@ class FrameworkConnection(Connection):
                 raise
             return Status.FAILED
         return Status.OPEN
-
-    @abstractmethod
-    def _find_db(self) -> object: ...
 
     @abstractmethod
     def _is_in_transaction(self) -> bool:
@@ -106,9 +117,9 @@ class FrameworkConnection(Connection):
 
 
 class FrameworkTransaction(Access):
-    """Stands for the handler's `db` in Trio's thread. The faces give the handler `db` itself."""
+    """Stands for the handler's `db` in Trio's thread. The asyncio and blocking APIs give the handler `db` itself."""
 
-    __slots__ = ("_connection", "_lender", "caller", "db", "is_visited")
+    __slots__ = ("_lender", "caller", "connection", "hooks", "is_visited")
 
     _begins_late = False
 
@@ -118,21 +129,21 @@ class FrameworkTransaction(Access):
         assert caller is not None
         assert isinstance(session.connection, FrameworkConnection)
         self.caller = caller
+        self.connection = session.connection
         #: Whether the current code runs where the caller is.
         self.is_visited = False
+        #: What each call of a handler has left for after the commit.
+        self.hooks: list[Hook] = []
         self._lender = session
-        self._connection = session.connection
-        #: What the handler gets, during a visit.
-        self.db: object = None
 
     async def visit(self, function: Callable[[], Awaitable[object]]) -> object:
         """Await a function where the caller is. It can call many handlers without changing threads."""
 
         async def there() -> object:
-            with self._connection.in_use():
+            with self.connection.in_handlers():
                 return await function()
 
-        self.db = self._connection.lend(self._lender.note_error)
+        self.connection.lend(self._lender.note_error)
         self._lender.note_use()
         self.is_visited = True
         try:
@@ -140,6 +151,25 @@ class FrameworkTransaction(Access):
         finally:
             self.is_visited = False
 
-    async def flush(self) -> None:
-        """Send the handler's changes, so that their errors count for its event and not for a later one."""
-        await self._connection.flush()
+    async def _after_commit(self) -> None:
+        if self.hooks:
+            # The events are committed, so nothing would ever run these again.
+            with trio.CancelScope(shield=True):
+                await self.caller.visit(self._run_hooks, is_concurrent=self._lender.is_concurrent)
+
+    async def _run_hooks(self) -> None:
+        errors: list[Exception] = []
+        with self.connection.after_handlers():
+            for hook in self.hooks:
+                try:
+                    await hook()
+                except Exception as error:  # noqa: BLE001 - it is raised after the hooks of the other events
+                    errors.append(error)
+        if errors:
+            # Without their texts, which may quote the data of events.
+            names = " and ".join(dict.fromkeys(type(error).__name__ for error in errors))
+            raise AfterCommitError(
+                f"listener {self._lender.name!r} has committed its events, but the on_commit or after_commit functions "
+                f"of {len(errors)} of them raised {names}. They will not run again: catch errors in those functions, "
+                "or do that work in a listener of its own"
+            ) from errors[0]

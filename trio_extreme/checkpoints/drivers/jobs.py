@@ -47,9 +47,17 @@ class Job(Generic[T]):
 
     def result(self) -> T:
         """Return what the function returned, or raise what it raised."""
+        if not self._future.done():
+            raise DatabaseUnavailable(self._why_given_up)
         if self._future.cancelled():
             raise DatabaseUnavailable("asyncio has cancelled a call of the database")
         return self._future.result()
+
+    def give_up(self, reason: str, then: Callable[[], object]) -> None:
+        """End the wait for a function that cannot be interrupted, and call `then` whenever it ends, in any thread."""
+        self._why_given_up = reason
+        self._future.add_done_callback(lambda _: then())
+        self.done.set()
 
     def abandon(self, dispose: Callable[[T], object]) -> None:
         """Pass the result to a function whenever it comes, in any thread."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import re
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -12,15 +13,19 @@ from itertools import count
 from typing import Any, TypeVar
 
 import sqlalchemy
-from sqlalchemy import event, orm
+from sqlalchemy import event
 
 from trio_extreme.checkpoints.drivers import base
 from trio_extreme.checkpoints.drivers.base import Status
-from trio_extreme.checkpoints.drivers.framework import FrameworkConnection, require_api
+from trio_extreme.checkpoints.drivers.framework import FrameworkConnection, Hook, require_api
 from trio_extreme.checkpoints.drivers.jobs import Start, start_in_thread
+from trio_extreme.checkpoints.drivers.sqlalchemy_sessions import HandlerSession, Sessions
+from trio_extreme.checkpoints.sql.errors import MYSQL
 from trio_extreme.checkpoints.sql.session import OWN_TRANSACTION, check_statement
 from trio_extreme.checkpoints.sql.statements import Result
 from trio_extreme.errors import CheckpointError, InvalidArgument
+
+logger = logging.getLogger("trio_extreme.listeners")
 
 T = TypeVar("T")
 
@@ -39,22 +44,40 @@ class Database(base.Database):
 
     def __init__(self, engine: Any, timeout: float) -> None:
         super().__init__(timeout)
+        self.sessions = Sessions(engine)
+        engine = self.sessions.engine
         self.engine = getattr(engine, "sync_engine", engine)
-        if not isinstance(self.engine, sqlalchemy.Engine):
-            # Without the value, which may be a URL with a password.
-            raise InvalidArgument(f"engine must be an Engine or an AsyncEngine, not a {type(engine).__name__}")
         self.async_engine = None if engine is self.engine else engine
         self.dialect = self.engine.name
         if self.is_postgres and self.engine.driver not in _DRIVERS:
             raise InvalidArgument(f"engine must use one of {', '.join(_DRIVERS)}, not {self.engine.driver}")
         if isinstance(self.engine.pool, sqlalchemy.SingletonThreadPool):
-            raise InvalidArgument(
-                "engine has a database for each thread, and the store uses several: use a file, or pass "
-                "poolclass=StaticPool and connect_args={'check_same_thread': False}"
-            )
+            raise InvalidArgument("engine has a database for each thread, and the store uses several: use a file")
+        self.shares_connection = isinstance(self.engine.pool, sqlalchemy.StaticPool) and not self._needs_own_pool
         # Only an engine can have this listener.
         if not event.contains(self.engine, "handle_error", _pass_on_error):
             event.listen(self.engine, "handle_error", _pass_on_error)
+
+    @property
+    def _needs_own_pool(self) -> bool:
+        return self.is_postgres or self.dialect in MYSQL
+
+    def warn(self, store: object, schema: str | None) -> None:
+        """Log what is wrong with the engine for this store."""
+        if self.shares_connection:
+            logger.warning(
+                "%s has only one connection (StaticPool), so any other query can roll back or commit the listener's "
+                "transaction: use a database in a file, such as one in pytest's tmp_path",
+                store,
+            )
+        options = {**self.engine.get_execution_options(), **self.sessions.execution_options}
+        if schema is None and options.get("schema_translate_map"):
+            logger.warning(
+                "%s has a schema_translate_map, which does not move the table of checkpoints. Tenants whose listeners "
+                "have the same name would share a checkpoint, and miss events: give each %s",
+                store,
+                "store its own schema=" if self.is_postgres else "listener its own name= (schema= needs PostgreSQL)",
+            )
 
     def __repr__(self) -> str:
         url = self.engine.url
@@ -75,16 +98,20 @@ class Database(base.Database):
 
     def _connect(self, start: Start, loop: asyncio.AbstractEventLoop | None) -> Connection:
         # A pool of its own logs in as the engine's does, with its events. So no lock or timeout can get into that one.
-        pool = self.engine.pool.recreate() if self.is_postgres else None
+        pool = self.engine.pool.recreate() if self._needs_own_pool else None
         if pool is not None and self.engine.driver == "psycopg2":
             event.listen(pool, "connect", _try_transaction, insert=True)
         pooled = self.engine.raw_connection() if pool is None else pool.connect()
         try:
-            connection = sqlalchemy.Connection(self.engine, pooled)
+            connection = _GuardedConnection(self.engine, pooled)
+            # The hooks of the engine and the pool may have made settings, which a rollback would undo.
+            connection.commit()
             with suppress(NotImplementedError):
                 # This keeps the level, and turns AUTOCOMMIT off.
-                level = connection.get_isolation_level()
-                pooled.rollback()
+                level: Any = self.sessions.isolation_level
+                if level in (None, "AUTOCOMMIT"):
+                    level = connection.get_isolation_level()
+                pooled.commit()
                 connection.execution_options(isolation_level=level)
             return Connection(self, connection, pool, start, loop)
         except BaseException:
@@ -106,7 +133,7 @@ class Connection(FrameworkConnection):
     def __init__(
         self,
         database: Database,
-        connection: sqlalchemy.Connection,
+        connection: _GuardedConnection,
         pool: sqlalchemy.Pool | None,
         start: Start,
         loop: asyncio.AbstractEventLoop | None,
@@ -119,11 +146,14 @@ class Connection(FrameworkConnection):
         self._pool = pool
         self._loop = loop
         self._transaction: sqlalchemy.RootTransaction | None = None
-        self._session: Any = None
+        self._session: HandlerSession | None = None
+        self._bind: Any = connection
+        if database.async_engine is not None:
+            from sqlalchemy.ext.asyncio import AsyncConnection  # noqa: PLC0415 - it needs greenlet
+
+            self._bind = AsyncConnection(database.async_engine, connection)
         connection.execution_options(**{_LISTENER: self._note_error})
-        event.listen(connection, "begin", self._refuse_handler)
-        event.listen(connection, "commit", self._refuse_handler)
-        event.listen(connection, "before_cursor_execute", self._check_statement)
+        self._options = connection.get_execution_options()
 
     def cut(self, reason: str) -> None:
         super().cut(reason)
@@ -131,11 +161,32 @@ class Connection(FrameworkConnection):
             with suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(self.driver.terminate)
 
-    async def flush(self) -> None:
-        if self._loop is None:
-            self._session.flush()
-        elif self._session.new or self._session.identity_map:
-            await self._session.flush()
+    def lend(self, report: Callable[[BaseException], None]) -> None:
+        super().lend(report)
+        self._connection.is_lent = True
+
+    def open_db(self) -> object:
+        self._session = self._session or HandlerSession(self.database.sessions, self._bind, self._connection)
+        return self._session.db
+
+    async def close_db(self) -> Hook | None:
+        session = self._session
+        assert session is not None
+        if self._connection.get_execution_options() is self._options and session.try_keep():
+            return None
+        has_hooks = session.commit() if session.is_idle else await self._await(session, session.commit)
+        self._session = None
+        self._restore_options()
+        return partial(self._await, session, session.run_hooks) if has_hooks else None
+
+    async def _await(self, session: HandlerSession, function: Callable[[], Any]) -> Any:
+        return function() if self._loop is None else await session.db.run_sync(lambda _: function())
+
+    def _restore_options(self) -> None:
+        """Undo a handler's execution options, such as its tenant's `schema_translate_map`."""
+        if (changed := self._connection.get_execution_options()) is not self._options:
+            former = {key: self._options.get(key) for key in changed if changed[key] != self._options.get(key)}
+            self._options = self._connection.execution_options(**former).get_execution_options()
 
     def execute(self, sql: str, *parameters: object) -> Result:
         self._refuse_if_lost()
@@ -150,16 +201,13 @@ class Connection(FrameworkConnection):
 
     def commit(self) -> None:
         assert self._transaction is not None
-        if self._session is not None:
-            # It ends only the savepoints that the handler has left open. Closing would roll them back.
-            self._sync_session().commit()
-        self._close_session()
+        self._close_session(HandlerSession.close)
         self._transaction.commit()
         self._transaction = None
 
     def roll_back(self) -> None:
         try:
-            self._close_session()
+            self._close_session(HandlerSession.roll_back)
         finally:
             self._transaction = None
             self._connection.rollback()
@@ -169,20 +217,18 @@ class Connection(FrameworkConnection):
 
     def status(self) -> Status:
         self._refuse_if_lost()
-        return super().status() if self._transaction is not None and self._transaction.is_active else Status.ENDED
+        if self._transaction is None or not self._transaction.is_active:
+            return Status.ENDED
+        # If the driver has no transaction, the handler is not to blame then.
+        return Status.OPEN if self.database.shares_connection else super().status()
 
-    def _find_db(self) -> object:
-        if self._session is None:
-            # The session's `commit` only flushes.
-            options: Any = {"join_transaction_mode": "rollback_only", "expire_on_commit": False}
-            options["close_resets_only"] = False
-            if self.database.async_engine is None:
-                self._session = orm.Session(self._connection, **options)
-            else:
-                from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession  # noqa: PLC0415 - it needs greenlet
-
-                self._session = AsyncSession(AsyncConnection(self.database.async_engine, self._connection), **options)
-        return self._session
+    def forget_plans(self) -> None:
+        if not self._is_asyncpg:
+            super().forget_plans()
+            return
+        # SQLAlchemy keeps the prepared statements of asyncpg until it has sent something that it takes for DDL.
+        with self._connection.begin():
+            self._connection.execute(sqlalchemy.DDL("SELECT 1"))  # type: ignore[no-untyped-call]
 
     def _is_in_transaction(self) -> bool:
         return self._transaction is not None
@@ -204,29 +250,50 @@ class Connection(FrameworkConnection):
         result = self._connection.execute(_as_text(sql), {f"p{index}": each for index, each in enumerate(parameters)})
         return Result([tuple(row) for row in result], 0) if result.returns_rows else Result([], result.rowcount)
 
-    def _sync_session(self) -> orm.Session:
-        session: orm.Session = getattr(self._session, "sync_session", self._session)
-        return session
-
-    def _close_session(self) -> None:
-        session, self._session, self._report = self._sync_session(), None, None
+    def _close_session(self, close: Callable[[HandlerSession], None]) -> None:
+        session, self._session, self._report, self._connection.is_lent = self._session, None, None, False
         if session is not None:
-            session.close()
+            close(session)
+            self._restore_options()
 
     def _note_error(self, error: BaseException) -> None:
         if self._report is not None:
             self._report(error)
 
-    def _refuse_handler(self, _: object) -> None:
+
+class _GuardedConnection(sqlalchemy.Connection):
+    """Keeps handlers from ending the store's transaction. Event listeners would make each statement much slower."""
+
+    is_lent = False
+    #: How many it has run.
+    statements = 0
+
+    def begin(self) -> sqlalchemy.RootTransaction:
         # After a rollback or a lost connection, the session would begin a transaction of its own.
-        if self._report is not None:
+        self._reject_handler()
+        return super().begin()
+
+    def commit(self) -> None:
+        self._reject_handler()
+        super().commit()
+
+    def execute(self, statement: Any, *args: Any, **options: Any) -> Any:
+        self.statements += 1
+        if self.is_lent and isinstance(statement, sqlalchemy.TextClause):
+            check_statement(statement.text)
+        return super().execute(statement, *args, **options)
+
+    def exec_driver_sql(self, statement: str, *args: Any, **options: Any) -> Any:
+        self.statements += 1
+        if self.is_lent:
+            check_statement(statement)
+        return super().exec_driver_sql(statement, *args, **options)
+
+    def _reject_handler(self) -> None:
+        if self.is_lent:
             raise CheckpointError(
                 f"the handler has ended its transaction, or went on after a failure; {OWN_TRANSACTION}"
             )
-
-    def _check_statement(self, _connection: object, _cursor: object, sql: str, *_: object) -> None:
-        if self._report is not None:
-            check_statement(sql)
 
 
 def _try_transaction(driver: Any, _record: object) -> None:

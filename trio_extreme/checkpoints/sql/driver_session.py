@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from time import monotonic
@@ -11,11 +12,15 @@ import trio
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.drivers.base import Connection, Status
-from trio_extreme.checkpoints.sql.errors import Cause, classify, first_line
+from trio_extreme.checkpoints.sql.errors import IN_FAILED_TRANSACTION, Cause, classify, code_of, first_line, leaves_of
 from trio_extreme.checkpoints.sql.postgres.tables import Memory
 from trio_extreme.checkpoints.sql.session import OWN_TRANSACTION, Session, State
-from trio_extreme.checkpoints.sql.statements import BY_DIALECT, OTHER, Result
+from trio_extreme.checkpoints.sql.statements import BY_DIALECT, MYSQL, MYSQL_NAME_AS_HEX, OTHER, Result
+from trio_extreme.checkpoints.sql.watchdog import cut_if_silent
 from trio_extreme.errors import CheckpointError
+from trio_extreme.net.nursery import open_plain_nursery
+
+logger = logging.getLogger("trio_extreme.listeners")
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -35,6 +40,8 @@ class DriverSession(Session):
         self.statements = BY_DIALECT.get(connection.database.dialect, OTHER)
         self.driver_error = connection.errors
         self._lock = connection.lock
+        # The error of the handler's last statement that has failed.
+        self._obstacle: BaseException | None = None
 
     @property
     def is_lost(self) -> bool:
@@ -47,8 +54,12 @@ class DriverSession(Session):
     @asynccontextmanager
     async def prepared(self, schema: str | None) -> AsyncIterator[None]:  # noqa: ARG002 - for PostgreSQL
         """Create the tables, load the checkpoint, and keep the connection alive during the block."""
-        await self.run_own(self._prepare)
-        yield
+        async with open_plain_nursery() as nursery:
+            if self.connection.database.dialect != "sqlite":
+                nursery.start_soon(cut_if_silent, self.connection)
+            await self.run_own(self._prepare)
+            yield
+            nursery.cancel_scope.cancel()
 
     async def try_lock(self) -> bool:
         await trio.lowlevel.checkpoint_if_cancelled()
@@ -60,6 +71,9 @@ class DriverSession(Session):
             self._failure = self._failure or error
         elif isinstance(error, Exception) and self._classify(error).fails_transaction:
             self._failure = self._failure or self._explain(error)
+        # Later statements of a failed transaction say nothing new.
+        is_followup = self.connection.database.is_postgres and code_of(error) in ("", IN_FAILED_TRANSACTION)
+        self._obstacle = self._obstacle if is_followup else error
 
     def note_use(self) -> None:
         """Note that a handler has had the connection."""
@@ -105,6 +119,23 @@ class DriverSession(Session):
             self._execute(self._format(self.statements.create))
             self._load()
 
+    def _select_own(self) -> str | None:
+        text, memory = super()._select_own(), self._memory
+        if text is not None and not memory.has_row and self.statements is MYSQL:
+            memory.has_row = True
+            self._check_spelling()
+        return text
+
+    def _check_spelling(self) -> None:
+        """Report a table of release 0.4 or earlier, in which another spelling of the name has the same row."""
+        for (found,) in self.connection.fetch(self._format(MYSQL_NAME_AS_HEX), self.name):
+            if (stored := bytes.fromhex(found).decode()) != self.name:
+                logger.error(
+                    "listener %r uses the checkpoint %r of %s, because the table does not tell these names apart. If "
+                    "they are different listeners, each misses events: give one another name=, and rebuild both",
+                    *(self.name, stored, self._store),
+                )
+
     def _execute(self, sql: str, *parameters: object) -> Result:
         return self.connection.execute(sql, *parameters)
 
@@ -119,6 +150,7 @@ class DriverSession(Session):
         return result
 
     def _begin(self) -> None:
+        self._obstacle = None
         self.connection.begin()
         if self._move is None:
             # Some drivers begin only with a statement, and no transaction would look like one that has ended.
@@ -134,13 +166,37 @@ class DriverSession(Session):
                 f"the handler of {self.name!r} returned after a statement had failed or was cancelled, so its "
                 "transaction cannot be committed: let the error through, or roll back to a savepoint"
             )
+        if not self._has_kept_move():
+            raise DatabaseUnavailable(f"{self.connection.database.title} has rolled the transaction back")
         self.connection.commit()
+
+    def _has_kept_move(self) -> bool:
+        """Return False if the transaction was rolled back unseen, and the handler's later statements are a new one."""
+        database = self.connection.database
+        # MySQL can be set to roll back everything after a lock timeout.
+        is_in_doubt = database.shares_connection or (self._obstacle is not None and self.statements is MYSQL)
+        return not is_in_doubt or self._move is None or self._select(self.name) == self._move.new
 
     def _roll_back(self) -> None:
         self.connection.roll_back()
 
     def _diagnose(self, error: Exception) -> CheckpointError | None:
-        return self._unavailable(error) if self.is_lost else None
+        if self.is_lost:
+            return self._unavailable(error)
+        database = self.connection.database
+        # Elsewhere only the class of an error tells its cause, and any OSError of the handler would look transient.
+        for suspect in self._suspects(error) if database.is_postgres or self.statements is MYSQL else ():
+            cause = classify(suspect, database.dialect)
+            # A handler can reach the driver past its framework, and then only this shows an outage.
+            if cause is Cause.CONTENTION or (cause is Cause.OUTAGE and database.has_framework):
+                return self._unavailable(suspect, "cannot run a statement at the moment")
+        return None
+
+    def _suspects(self, error: Exception) -> list[BaseException]:
+        # After a rollback to a savepoint, an error counts only if the handler lets it through.
+        if self._obstacle is not None and self.connection.status() is not Status.OPEN:
+            return [self._obstacle, *leaves_of(error)]
+        return leaves_of(error)
 
     def _refuse_ended(self, status: Status) -> None:
         if status is Status.ENDED:

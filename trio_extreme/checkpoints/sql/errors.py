@@ -46,6 +46,24 @@ _ANSWERED = re.compile(r"\w:  \S|no password supplied")
 
 _FRAMEWORKS = ("django", "sqlalchemy")
 
+MYSQL = ("mysql", "mariadb")
+"""The names of that dialect."""
+
+# Its drivers disagree about the classes of errors, so only the numbers count.
+_MYSQL_DRIVERS = ("MySQLdb", "_mysql_connector", "asyncmy", "mariadb", "mysql", "pymysql")
+_MYSQL_OUTAGES = {
+    # The connection is lost or refused, or the server stops.
+    *(1040, 1043, 1047, 1053, *range(1152, 1162), 1184, 1203, 1226, 1927, 2002, 2003, 2005, 2006, 2013, 2055, 4031),
+    # The transaction was rolled back, as after a deadlock.
+    *(1020, 1180, 1181, 1206, 1213, 1614, 1637, 3101),
+    # The server is read-only, or has no memory or disk.
+    *(1021, 1030, 1037, 1041, 1114, 1290, 1792, 1836),
+}
+_MYSQL_CONTENTION = (1205, 1317, 1412, 1615, 1969, 3024, 3572)
+"""A lock or a statement that timed out, a statement that an operator cancelled, a table that was just changed."""
+_MYSQL_REFUSED = (1044, 1045, 1049, 1698)
+"""A wrong user, password or database."""
+
 # These are numbers, so that programs without SQLite need not import it.
 _SQLITE_LOCKED = (5, 6)
 """BUSY and LOCKED."""
@@ -87,16 +105,37 @@ def classify(error: BaseException, dialect: str, *, is_pooled: bool = False) -> 
     error = unwrap(error)
     if dialect == "postgresql":
         return Cause.SHARED_SESSION if is_pooled and _is_sign_of_shared_session(error) else _classify_postgres(error)
+    if dialect in MYSQL:
+        return _classify_mysql(error)
     if _package(error) == "sqlite3":
         return _classify_sqlite(error)
     return Cause.OUTAGE if is_operational(error) else Cause.STATEMENT
 
 
 def classify_login(error: BaseException) -> Cause:
-    """Return why a login has failed. OUTAGE means that the server has answered, and OPERATIONAL that it has not."""
-    if _REFUSED.search(first_line(error)):
+    """Return why a login has failed.
+
+    OUTAGE means that the server has answered, OPERATIONAL that it has not, and STATEMENT that the error is no driver's.
+    """
+    number = _mysql_number(unwrap(error))
+    if number in _MYSQL_REFUSED or _REFUSED.search(first_line(error)):
         return Cause.PERMANENT
-    return Cause.OUTAGE if code_of(error) or _ANSWERED.search(str(unwrap(error))) else Cause.OPERATIONAL
+    if number:
+        # The numbers from 2000 to 2999 are the client's own.
+        return Cause.OPERATIONAL if number in range(2000, 3000) else Cause.OUTAGE
+    if code_of(error):
+        return Cause.OUTAGE
+    if not is_operational(error):
+        return Cause.STATEMENT
+    return Cause.OUTAGE if _ANSWERED.search(str(unwrap(error))) else Cause.OPERATIONAL
+
+
+def is_rejected_data(error: BaseException) -> bool:
+    """Return whether a commit has failed because of a deferred constraint, or a trigger that implements one."""
+    if (code := code_of(error)) and not _mysql_number(unwrap(error)):
+        # A trigger can raise any code, except that of an internal error.
+        return not code.startswith("XX") and _classify_postgres(unwrap(error)) in (Cause.STATEMENT, Cause.STALE_PLAN)
+    return any(kind.__name__ == "IntegrityError" for kind in type(error).__mro__)
 
 
 def _classify_postgres(error: BaseException) -> Cause:
@@ -118,6 +157,23 @@ def _has_raced(error: BaseException, code: str) -> bool:
         # "cached plan must not change result type" shares its code with all features that are not supported.
         return _source_function(error) == "RevalidateCachedQuery"
     return code == "XX000" and _RACE_WITH_DDL.match(str(error)) is not None
+
+
+def _classify_mysql(error: BaseException) -> Cause:
+    number = _mysql_number(error)
+    if number in _MYSQL_OUTAGES:
+        return Cause.OUTAGE
+    if number in _MYSQL_CONTENTION:
+        return Cause.CONTENTION
+    return Cause.OPERATIONAL if not number and is_operational(error) else Cause.STATEMENT
+
+
+def _mysql_number(error: BaseException) -> int:
+    """Return the number of an error of MySQL or MariaDB, or 0."""
+    if _package(error) not in _MYSQL_DRIVERS:
+        return 0
+    number = getattr(error, "errno", None) or next(iter(error.args), 0)
+    return number if isinstance(number, int) and number > 0 else 0
 
 
 def _classify_sqlite(error: BaseException) -> Cause:

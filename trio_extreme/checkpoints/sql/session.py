@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import re
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any, Generic, NamedTuple, TypeVar, TypeVarTuple
@@ -17,8 +17,9 @@ from typing import Any, Generic, NamedTuple, TypeVar, TypeVarTuple
 import trio
 
 from trio_extreme.checkpoints.base import CheckpointMoved, DatabaseUnavailable
-from trio_extreme.checkpoints.sql.errors import Cause
+from trio_extreme.checkpoints.sql.errors import Cause, first_line, is_rejected_data
 from trio_extreme.checkpoints.sql.statements import TABLE_NAME, Result, Statements
+from trio_extreme.checkpoints.transactional import CommitRejected
 from trio_extreme.errors import CheckpointError, InvalidArgument
 
 T = TypeVar("T")
@@ -50,6 +51,8 @@ class State(Enum):
     ENTERED = auto()
     #: The database has it, and the checkpoint is moved in it.
     BEGUN = auto()
+    #: It is committed, and its block has not ended yet.
+    COMMITTED = auto()
 
 
 class Move(NamedTuple):
@@ -81,6 +84,8 @@ class Access:
 
     #: Whether the handler's statements pass through the session, which can then begin with the first of them.
     _begins_late = True
+    #: Runs the functions that handlers have left for after the commit.
+    _after_commit: Callable[[], Awaitable[None]] | None = None
 
     def __init__(self, session: Session) -> None:
         self._session: Session | None = session
@@ -169,8 +174,11 @@ class Session(ABC):
         finally:
             with suppress(CheckpointError):
                 await self._abort(db, None)  # noqa: ASYNC102 - it is shielded
-            if self._state is State.ENTERED:
+            is_committed = self._state is State.COMMITTED
+            if self._state is not State.BEGUN:
                 self._state = State.NONE
+            if is_committed and db._after_commit is not None:  # noqa: SLF001 - as above
+                await db._after_commit()  # noqa: ASYNC102, SLF001 - it is shielded
         if self._failure is not None:
             raise self._failure
 
@@ -244,18 +252,28 @@ class Session(ABC):
     def _finish(self) -> None:
         if self._state is State.BEGUN or self._move is not None:
             self._begin_once()
-            self._commit()
+            with self._committing():
+                self._commit()
             self._note_commit()
 
+    @contextmanager
+    def _committing(self) -> Iterator[None]:
+        try:
+            yield
+        except self.driver_error as error:
+            if is_rejected_data(error) and not self._classify(error).fails_transaction:
+                raise CommitRejected(f"checkpoint {self.name!r} of {self._store}: {first_line(error)}") from error
+            raise
+
     def _note_commit(self) -> None:
-        self._state = State.ENTERED
+        self._state = State.COMMITTED
         if self._move is not None and self._move.name is None:
             self.known = self._move.new
 
     def _undo(self, error: Exception | None) -> None:
         self._state = State.ENTERED
         try:
-            if error is not None:
+            if error is not None and not isinstance(error, CommitRejected):
                 self._failure = self._failure or self._diagnose(error)
         finally:
             self._roll_back()

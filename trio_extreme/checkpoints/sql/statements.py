@@ -30,10 +30,17 @@ class Statements(NamedTuple):
     overwrite: str = "UPDATE {table} SET checkpoint = %s WHERE name = %s"
 
 
-# MySQL needs a length for a key.
+# Many databases need a length for a key.
 OTHER = Statements(
     create="CREATE TABLE IF NOT EXISTS {table} (name VARCHAR(255) PRIMARY KEY, checkpoint TEXT NOT NULL)"
 )
+
+# Its default collation ignores case and accents.
+MYSQL = Statements(
+    create="CREATE TABLE IF NOT EXISTS {table} (name VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin "
+    "PRIMARY KEY, checkpoint TEXT CHARACTER SET utf8mb4 NOT NULL) ENGINE = InnoDB"
+)
+MYSQL_NAME_AS_HEX = "SELECT HEX(CONVERT(name USING utf8mb4)) FROM {table} WHERE name = %s"
 
 SQLITE = Statements(insert="INSERT OR IGNORE INTO {table} (checkpoint, name) VALUES (%s, %s)")
 
@@ -53,4 +60,4 @@ POSTGRES_OVERWRITE_MANY = """
     ON CONFLICT (name) DO UPDATE SET checkpoint = excluded.checkpoint
 """
 
-BY_DIALECT = {"postgresql": POSTGRES, "sqlite": SQLITE}
+BY_DIALECT = {"postgresql": POSTGRES, "sqlite": SQLITE, "mysql": MYSQL, "mariadb": MYSQL}

@@ -12,6 +12,7 @@ import trio
 from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.sql.errors import code_of
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
+from trio_extreme.checkpoints.transactional import StalePlan
 from trio_extreme.listeners.retry_logging import Outage
 
 _REFUSAL_DELAY = 10.0
@@ -57,7 +58,7 @@ class Pool:
             yield session
         except DatabaseUnavailable as error:
             # Some errors pass only on a new connection, such as that of an outdated plan.
-            is_usable = is_deadlock(error)
+            is_usable = is_deadlock(error) or isinstance(error, StalePlan)
             raise
         finally:
             if is_usable:

@@ -68,7 +68,8 @@ class PsycopgSession(PostgresSession):
 
     async def _complete(self) -> None:
         try:
-            is_committed = await self._try_commit()
+            with self._committing():
+                is_committed = await self._try_commit()
         except psycopg.Error as error:
             raise self._explain(error) from error
         if not is_committed:

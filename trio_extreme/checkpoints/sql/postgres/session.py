@@ -9,28 +9,27 @@ import json
 import logging
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from enum import Enum, auto
+from typing import Any
 
 import trio
 
-from trio_extreme.checkpoints.drivers.base import Connection, Status
+from trio_extreme.checkpoints.drivers.base import Connection
 from trio_extreme.checkpoints.drivers.callers import until_loop_runs
-from trio_extreme.checkpoints.drivers.framework import FrameworkConnection
 from trio_extreme.checkpoints.sql.driver_session import DriverSession
 from trio_extreme.checkpoints.sql.errors import (
-    IN_FAILED_TRANSACTION,
     NO_PRIVILEGE,
     NO_TABLE,
     Cause,
     classify,
     code_of,
-    leaves_of,
 )
 from trio_extreme.checkpoints.sql.postgres import tables
 from trio_extreme.checkpoints.sql.postgres.heartbeat import Heartbeat
 from trio_extreme.checkpoints.sql.session import Move
 from trio_extreme.checkpoints.sql.statements import POSTGRES_CHECK_AND_LOAD, POSTGRES_LOAD_MANY, POSTGRES_OVERWRITE_MANY
+from trio_extreme.checkpoints.transactional import StalePlan
 from trio_extreme.errors import CheckpointError
 from trio_extreme.net.nursery import open_plain_nursery
 
@@ -82,8 +81,6 @@ class PostgresSession(DriverSession):
         super().__init__(name, store, connection, memory, is_concurrent=is_concurrent)
         self._heartbeat = Heartbeat(connection)
         self._plans = _Plans.NONE
-        # The error of the handler's last statement that has failed.
-        self._obstacle: BaseException | None = None
         # For each lock, the server's last report on its holder, and since when that report has not changed.
         self._holders: dict[int, tuple[object, float]] = {}
 
@@ -162,14 +159,26 @@ class PostgresSession(DriverSession):
     async def overwrite_many(self, checkpoints: dict[str, str]) -> None:
         await self.query(self._format(POSTGRES_OVERWRITE_MANY), json.dumps(checkpoints))
 
+    def open_transaction(self, move: Move | None) -> AbstractAsyncContextManager[Any]:
+        stale = self._memory.stale_plans
+        if move is not None and move.name in stale:
+            if stale[move.name] == move.old:
+                return self._with_new_plans(move)
+            del stale[move.name]
+        return super().open_transaction(move)
+
+    @asynccontextmanager
+    async def _with_new_plans(self, move: Move) -> AsyncIterator[Any]:
+        """Open a transaction in which no plan is stale, so that the same error is the fault of the event."""
+        if self._plans is not _Plans.NONE:
+            await self.run_own(self.connection.forget_plans)
+            self._plans = _Plans.NONE
+        async with super().open_transaction(move) as db:
+            yield db
+
     def note_use(self) -> None:
         if self._plans is _Plans.NONE:
             self._plans = _Plans.NEW
-
-    def note_error(self, error: BaseException) -> None:
-        super().note_error(error)
-        if code_of(error) not in ("", IN_FAILED_TRANSACTION):
-            self._obstacle = error
 
     # --- for the session of a driver
 
@@ -184,16 +193,11 @@ class PostgresSession(DriverSession):
     def _diagnose(self, error: Exception) -> CheckpointError | None:
         if failure := super()._diagnose(error):
             return failure
-        suspects = leaves_of(error)
-        # A handler can reach the driver past its framework, and then only this shows the error.
-        is_lent = isinstance(self.connection, FrameworkConnection)
-        # After a rollback to a savepoint, an error counts only if the handler lets it through.
-        if self._obstacle is not None and self.connection.status() is not Status.OPEN:
-            suspects.insert(0, self._obstacle)
-        transient = {Cause.CONTENTION: True, Cause.STALE_PLAN: self._plans is _Plans.OLD, Cause.OUTAGE: is_lent}
-        for suspect in suspects:
-            if transient.get(classify(suspect, "postgresql")):
-                return self._unavailable(suspect, "cannot run a statement at the moment")
+        suspects = self._suspects(error)
+        may_be_stale = any(classify(suspect, "postgresql") is Cause.STALE_PLAN for suspect in suspects)
+        if may_be_stale and self._plans is _Plans.OLD and self._move is not None:
+            self._memory.stale_plans[self._move.name] = self._move.old
+            return StalePlan(f"{self.connection.database.title} may have an outdated prepared statement")
         if any(code_of(suspect).startswith(_OF_SCHEMA) for suspect in suspects):
             self._roll_back()
             tables.check_table(self.connection, self._table)

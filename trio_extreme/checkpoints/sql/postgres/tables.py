@@ -13,7 +13,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import NamedTuple
 
@@ -63,6 +63,8 @@ class Memory:
     is_interrupted: bool = False
     #: It was reported to be in another schema than the tables of its read model.
     has_warned: bool = False
+    #: For each row whose last transaction may have had a stale plan, the text from which that moved it.
+    stale_plans: dict[str | None, str | None] = field(default_factory=dict)
 
 
 def lock_key(text: str) -> int:

@@ -1,0 +1,196 @@
+"""The sessions that the handlers of `SqlAlchemyCheckpoints` get.
+
+Rule 1: a call of a handler sees nothing of an earlier event's session, also in a batch.
+Rule 2: the session is committed when the handler returns. That runs its `before_commit` hooks and flushes it, but
+leaves the store's transaction open. So its `after_commit` hooks are postponed.
+Rule 3: a new session costs half as much as a short statement. So one that has only run statements, and has no object,
+hook or changed option, is kept for the next event of its batch. Only its open transaction could tell it from a new
+one, and that ends before any method that would notice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from operator import attrgetter
+from typing import Any, NoReturn
+
+import sqlalchemy
+from sqlalchemy import orm
+
+from trio_extreme.errors import InvalidArgument
+
+_all_hooks = attrgetter(*[name for name in vars(orm.SessionEvents) if name[0] != "_" and name != "dispatch"])
+
+_NOTICE_TRANSACTION = ("begin", "connection", "get_transaction", "in_transaction", "rollback")
+
+
+class Sessions:
+    """Makes sessions as the application does. `source` is an engine or a sessionmaker, plain or async."""
+
+    def __init__(self, source: Any) -> None:
+        is_maker = callable(source) and hasattr(source, "kw")
+        options = source.kw if is_maker else {"bind": source}
+        binds = set((options.get("binds") or {}).values())
+        #: An `Engine` or an `AsyncEngine`.
+        self.engine: Any = options.get("bind") or (next(iter(binds)) if len(binds) == 1 else None)
+        sync_engine = getattr(self.engine, "sync_engine", self.engine)
+        if not isinstance(sync_engine, sqlalchemy.Engine) or hasattr(self.engine, "sync_connection"):
+            if is_maker:
+                raise InvalidArgument("engine: the sessionmaker has no engine; pass bind= to it, or to its configure()")
+            # Without the value, which may be a URL with a password.
+            raise InvalidArgument(
+                f"engine must be an Engine or an AsyncEngine, not a {type(source).__name__}; a sessionmaker or an "
+                "async_sessionmaker works too"
+            )
+        if options.get("twophase"):
+            raise InvalidArgument("engine: the store commits in one phase; use a sessionmaker without twophase=True")
+        self.has_binds = bool(binds)
+        self.execution_options = dict(options.get("execution_options") or {})
+        joining: dict[str, Any] = {
+            "join_transaction_mode": "rollback_only",
+            "close_resets_only": False,
+            "autobegin": True,
+        }
+        #: The store has to set it, because the transaction has begun before a session exists.
+        self.isolation_level: str | None = self.execution_options.pop("isolation_level", None)
+        if self.isolation_level is not None:
+            joining["execution_options"] = self.execution_options
+        if not is_maker:
+            source, joining["expire_on_commit"] = orm.Session, False
+            if self.engine is not sync_engine:
+                from sqlalchemy.ext.asyncio import AsyncSession  # noqa: PLC0415 - it needs greenlet
+
+                source = AsyncSession
+        self.open: Callable[..., Any] = partial(source, **joining)
+
+
+class HandlerSession:
+    """The session of a handler. Its methods block."""
+
+    def __init__(self, sessions: Sessions, bind: Any, connection: Any) -> None:
+        #: What the handler gets: a `Session` or an `AsyncSession`.
+        self.db = sessions.open(bind=bind)
+        self._session: Any = getattr(self.db, "sync_session", self.db)
+        session = self._session
+        self._hooks = session.dispatch.after_commit = _PostponedHooks(session)
+        if type(session).get_bind is not orm.Session.get_bind or sessions.has_binds:
+            session.get_bind = partial(_bind_in_transaction, session.get_bind, connection)
+        self._connection = connection
+        # The number of the connection's statements when it was kept last.
+        self._kept_at: int | None = None
+        self._hooks_when_kept: tuple[object, ...] = ()
+        # The constructor of a subclass may add any state.
+        is_plain = all(type(each).__init__.__module__.startswith("sqlalchemy.") for each in (session, self.db))
+        self._when_new = self._options() if is_plain else None
+
+    def try_keep(self) -> bool:
+        """Keep the session for the next event, if it is as good as a new one. Return whether it is."""
+        session = self._session
+        if self._when_new is None or session.identity_map or session.new:
+            return False
+        # A session without a transaction may be closed.
+        transaction = orm.Session.get_transaction(session)
+        if transaction is None or not transaction.is_active or session.in_nested_transaction():
+            return False
+        if self._options() != self._when_new or self._hooks:
+            return False
+        hooks = _all_hooks(session.dispatch)
+        # The first listener of an event replaces its collection.
+        if any(hooks) if self._kept_at is None else hooks != self._hooks_when_kept:
+            return False
+        if self._kept_at is None:
+            for name in _NOTICE_TRANSACTION:
+                setattr(session, name, partial(self._call_as_new, getattr(session, name)))
+            self._when_new, self._hooks_when_kept = self._options(), hooks
+        self._kept_at = self._connection.statements
+        return True
+
+    def _options(self) -> tuple[object, ...]:
+        session = self._session
+        return session.autoflush, session.expire_on_commit, dict(session.info), len(vars(session)), len(vars(self.db))
+
+    def _call_as_new(self, method: Callable[..., Any], *args: Any, **options: Any) -> Any:
+        session = self._session
+        if self._kept_at == self._connection.statements:
+            self._kept_at = -1
+            # Unlike a commit or a rollback, this sends nothing, and leaves the objects that the handler has added.
+            if transaction := session.get_transaction():
+                transaction.close()
+            if session.new:
+                session.begin()
+        return method(*args, **options)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether `commit` has nothing to send, and no hook to call."""
+        session, hooks = self._session, self._session.dispatch
+        has_hooks = hooks.before_commit or hooks.after_transaction_end or hooks.after_transaction_create
+        return not (has_hooks or session.identity_map or session.new or session.in_nested_transaction())
+
+    def commit(self) -> bool:
+        """Flush the session as a commit does. Return whether `run_hooks` has to follow the real commit."""
+        session = self._session
+        # In an ordinary commit, the hooks run before the objects expire.
+        session.expire_on_commit = False
+        if session.in_transaction() or not self._hooks.commits:
+            (session.get_transaction() or session.begin()).commit()
+        if not self._hooks.listeners:
+            session.close()
+            return False
+        session.get_bind = _reject_statement
+        return True
+
+    def run_hooks(self) -> None:
+        try:
+            for _ in range(self._hooks.commits):
+                self._hooks.listeners(self._session)
+        finally:
+            self._session.close()
+
+    def close(self) -> None:
+        self._session.close()
+
+    def roll_back(self) -> None:
+        try:
+            self._session.rollback()
+        finally:
+            self._session.close()
+
+
+class _PostponedHooks:
+    """Replaces the `after_commit` listeners of a session, and counts its commits. SQLAlchemy has no option for that."""
+
+    def __init__(self, session: Any) -> None:
+        self.listeners = session.dispatch.after_commit
+        self.commits = 0
+
+    def __bool__(self) -> bool:
+        return bool(self.commits or self.listeners)
+
+    def __call__(self, session: orm.Session) -> None:
+        if session.in_nested_transaction():
+            # The release of a savepoint calls them too.
+            self.listeners(session)
+        else:
+            self.commits += 1
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.listeners, name)
+
+    def for_modify(self, dispatch: Any) -> Any:
+        """Return the collection to which `event.listen` adds a listener."""
+        dispatch.after_commit = self.listeners
+        self.listeners = self.listeners.for_modify(dispatch)
+        dispatch.after_commit = self
+        return self.listeners
+
+
+def _bind_in_transaction(get_bind: Any, connection: sqlalchemy.Connection, *args: Any, **options: Any) -> Any:
+    # A connection from the engine's pool would commit without the checkpoint.
+    bind = get_bind(*args, **options)
+    return connection if bind is connection.engine else bind
+
+
+def _reject_statement(*_: object, **__: object) -> NoReturn:
+    raise sqlalchemy.exc.InvalidRequestError("this session is committed, so it cannot emit SQL: open another session")
