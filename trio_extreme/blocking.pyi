@@ -918,7 +918,7 @@ class Listener:
     - `partitions`: divide the events into this many partitions, up to 256, which run side by side and which all
       replicas share, with or without `standby`. It needs a store in PostgreSQL. `key` returns a string, bytes, an
       integer or a UUID, by default the event's stream. `concurrency` limits the transactions that a replica runs at a
-      time, each on a connection of its own; the default is 16
+      time, each on a connection of the store's pool; the default is 16
     - `key_version`: with `partitions`, a number or a name for `key`, by default 1. Change it whenever `key` would
       return something else for an event, or events are skipped or repeated
     - `checkpoint_events`, `checkpoint_seconds`: store the checkpoint after this many events, or this many seconds after

@@ -120,6 +120,8 @@ async def test_a_waiting_replica_knows_the_lag_of_one_that_is_busy(conn, stream)
     working, waiting = (listen(conn, Seen(seconds=lambda event: 0.1), stream, **options) for _ in range(2))
     await conn.append("people", new_events(60))
     async with running(working), running(waiting):
+        # The events of the log are counted only for an application that reads the status.
+        assert waiting.status.state is ListenerState.WAITING
         await trio.sleep(3.6)
         assert waiting.status.lag_events == pytest.approx(25, abs=10)
         assert waiting.status.lag_seconds > 0
@@ -133,6 +135,7 @@ async def test_the_log_is_counted_in_steps_and_up_to_a_limit(conn, seen, monkeyp
     listener = listen(conn, seen, ALL, filter=Filter.by_stream("people"), paused=True)
     written = await conn.append("people", new_events(50))
     async with running(listener):
+        assert listener.status.state is ListenerState.PAUSED
         await trio.sleep(10)
         assert 25 <= listener.status.lag_events < 36
         listener.resume()

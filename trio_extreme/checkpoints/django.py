@@ -19,13 +19,20 @@ class DjangoCheckpoints(DriverStore[Any]):
     raises, those of the other events still run, and then the listener ends with `CheckpointError`.
 
     Each listener has one connection of its own, with the settings of the alias, and never from its pool. On PostgreSQL
-    it has the table, the lock and the promises of `PostgresCheckpoints`, and `schema` and `timeout` mean the same. On
-    other databases there is no lock.
+    it has the table, the lock and the promises of `PostgresCheckpoints`, and `schema`, `timeout` and `pool_size` mean
+    the same. On other databases there is no lock.
     """
 
     _transaction_class = FrameworkTransaction
     _driver = "django"
     _if_missing = "DjangoCheckpoints needs the package Django: pip install django"
 
-    def __init__(self, using: str = "default", *, schema: str | None = None, timeout: float = 10.0) -> None:
-        super().__init__(using, schema, timeout)
+    def __init__(
+        self,
+        using: str = "default",
+        *,
+        schema: str | None = None,
+        timeout: float = 10.0,
+        pool_size: int | None = None,
+    ) -> None:
+        super().__init__(using, schema, timeout, pool_size)

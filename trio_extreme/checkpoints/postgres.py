@@ -53,11 +53,13 @@ class PostgresCheckpoints(DriverStore[PostgresTransaction]):
 
     - `dsn`: `postgresql://user:password@host/database`, or any other connection string of libpq; or a function, plain
       or async, that returns one at each login, for passwords that change. If it raises, the listener waits
-    - `setup`: SQL that runs whenever the store connects, in one replica at a time: `CREATE TABLE IF NOT EXISTS …`
+    - `setup`: SQL that runs whenever a listener connects, in one replica at a time: `CREATE TABLE IF NOT EXISTS …`
     - `schema`: the schema of the table of checkpoints. It is created if it is missing, and put at the front of the
       search path unless it is on it. By default the first such table on the search path is used
     - `timeout`: the seconds of silence after which a listener counts as frozen and loses its name, and after which the
       database counts as lost. Slow handlers and slow statements are not silence. Give all replicas the same value
+    - `pool_size`: the most connections for the transactions of all partitioned listeners that use this object. By
+      default, only each listener's `concurrency` limits them. A listener that has had none for a second opens one more
 
     Each listener has one connection, which holds an advisory lock for its name and runs all its transactions. So a pool
     in between must keep sessions: PgBouncer in transaction mode raises `CheckpointError`. So do a wrong password and a
@@ -76,8 +78,9 @@ class PostgresCheckpoints(DriverStore[PostgresTransaction]):
         setup: str = "",
         schema: str | None = None,
         timeout: float = 10.0,
+        pool_size: int | None = None,
     ) -> None:
-        super().__init__(dsn, schema, timeout)
+        super().__init__(dsn, schema, timeout, pool_size)
         self._setup = setup
 
     def _session_class(self) -> type[DriverSession]:

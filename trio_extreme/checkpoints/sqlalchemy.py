@@ -24,9 +24,9 @@ class SqlAlchemyCheckpoints(DriverStore[Any]):
     hooks run after that commit. If one raises, the listener ends with `CheckpointError`.
 
     On PostgreSQL, with psycopg, psycopg2 or asyncpg, it has the table, the lock and the guarantees of
-    `PostgresCheckpoints`, and `schema` and `timeout` mean the same. On other databases there is no lock. Each listener
-    has one connection, which is made as the engine makes its own. On PostgreSQL and MySQL it is not in the engine's
-    pool.
+    `PostgresCheckpoints`, and `schema`, `timeout` and `pool_size` mean the same. On other databases there is no lock.
+    Each listener has one connection, which is made as the engine makes its own. On PostgreSQL and MySQL it is not in
+    the engine's pool.
     """
 
     _transaction_class = FrameworkTransaction
@@ -39,6 +39,7 @@ class SqlAlchemyCheckpoints(DriverStore[Any]):
         *,
         schema: str | None = None,
         timeout: float = 10.0,
+        pool_size: int | None = None,
     ) -> None:
-        super().__init__(engine, schema, timeout)
+        super().__init__(engine, schema, timeout, pool_size)
         cast("Any", self._database).warn(self, schema)

@@ -81,6 +81,11 @@ class Session(ABC):
 
     # --- what each protocol does in its own way
 
+    @property
+    def is_unanswered(self) -> bool:
+        """Whether a proxy keeps the session open, although the server behind it does not answer."""
+        return False
+
     @abstractmethod
     async def greet(self, check_credentials: Callable[[], Awaitable[None]], credentials: EncodedCredentials) -> None:
         """Do what the protocol needs before requests. `check_credentials` raises `trio.TooSlowError` after silence."""

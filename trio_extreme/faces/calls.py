@@ -26,6 +26,9 @@ from trio_extreme.net.runs import on_behalf_of
 current_call: ContextVar[Call] = current_caller
 """The call that a Trio task works for."""
 
+current_visit: ContextVar[Callback | None] = ContextVar("current_visit", default=None)
+"""The callback of `Call.visit_handlers` in which the library's own code runs."""
+
 _UNSET = object()
 
 
@@ -136,6 +139,14 @@ class Call(Job):
     def visit(self, function: Callable[[], Awaitable[Any]], *, is_concurrent: bool = False) -> Awaitable[Any]:
         """Await a function where the caller is, with its own copy of the context variables."""
         return self.callback(self, function, is_isolated=True, is_concurrent=is_concurrent).wait()
+
+    def visit_handlers(self, function: Callable[[], Awaitable[Any]]) -> Awaitable[Any]:
+        async def there() -> Any:
+            current_visit.set(callback)
+            return await function()
+
+        callback = self.callback(self, there, is_isolated=True)
+        return callback.wait()
 
     @abstractmethod
     def send(self, callback: Callback) -> None:

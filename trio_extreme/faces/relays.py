@@ -16,7 +16,7 @@ from trio_extreme.checkpoints.base import Checkpoints
 from trio_extreme.checkpoints.drivers.framework import FrameworkTransaction
 from trio_extreme.checkpoints.sql.session import CLEANUP_TIME
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
-from trio_extreme.faces.calls import Call, current_call
+from trio_extreme.faces.calls import Call, Callback, current_call, current_visit
 from trio_extreme.faces.contexts import run_in
 from trio_extreme.listeners.handlers import STOP, Handlers, check_parameters, ignore
 from trio_extreme.model.events import Event
@@ -55,9 +55,22 @@ class Relay:
                 return transaction.visit(partial(self, *args))
             context = copy_context()
             return run_in(context, partial(self._call_with_db, transaction, context, args[:-1]))
+        if (visit := current_visit.get()) is not None:
+            return run_in(copy_context(), partial(self._call_in_visit, visit, args))
         call = current_call.get()
         function = partial(self._call, call.result_of, args)
         return call.callback(call, function, is_isolated=self.is_isolated, is_concurrent=self.is_concurrent).wait()
+
+    async def _call_in_visit(self, visit: Callback, args: tuple[Any, ...]) -> Any:
+        current_visit.set(None)
+        call = visit.call
+        if call.loop is None:
+            await call.checkpoint()
+        result = await call.result_of(self.function, self._invoke(args), self.argument)
+        if visit.is_interrupted:
+            # The function has swallowed its cancellation.
+            raise call.cancellation()
+        return result
 
     async def _call_with_db(self, transaction: FrameworkTransaction, context: Context, args: tuple[Any, ...]) -> Any:
         """Call the function with the `db` of a framework, and flush that in its context, which hooks may read."""

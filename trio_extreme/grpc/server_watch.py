@@ -65,6 +65,11 @@ class ServerWatch:
         self._found: Sequence[Member] = ()
         self._members: Sequence[Member] = ()
 
+    @property
+    def is_failing(self) -> bool:
+        """Whether the last check got no answer."""
+        return bool(self._problem)
+
     def begin(self, gossip: Any) -> None:
         """Take the answer of a ping. The first one says which server the session is with."""
         if self._instances is None:

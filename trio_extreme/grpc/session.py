@@ -105,6 +105,10 @@ class GrpcSession(Session):
 
     # --- for the engine
 
+    @property
+    def is_unanswered(self) -> bool:
+        return self.watch.is_failing
+
     def submit(self, request: PendingRequest[Any]) -> None:
         correlation = self._last_id = self._last_id + 1
         request.queue(self.number, correlation)

@@ -9,12 +9,14 @@ from typing import Any
 
 import trio
 
+from trio_extreme.checkpoints.drivers.callers import find_caller
 from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.control import StopSignal
 from trio_extreme.listeners.error_handling import Append, GuardedHandler
 from trio_extreme.listeners.handlers import STOP, InTurn, UnusableHandler
 from trio_extreme.listeners.on_error import OnError, Stop
 from trio_extreme.listeners.progress import Progress
+from trio_extreme.listeners.visits import Visit
 from trio_extreme.model.events import Event
 from trio_extreme.model.groups import NakAction
 from trio_extreme.model.values import ALL, Position, check_integer
@@ -50,7 +52,7 @@ class CheckpointedHandler(GuardedHandler):
         """Call the handler without applying `on_error` or STOP. Return whether the batch was handled."""
         try:
             with self._waits.of(self._handling, batch):
-                return await self._call(batch) is not STOP
+                return await self.call(batch) is not STOP
         except self._not_of_event as error:
             self._note_if_transient(batch, error)
             raise
@@ -119,6 +121,9 @@ class Delivery:
     async def finish(self) -> None:
         """Wait for the handlers, after the stop signal was set."""
         await trio.lowlevel.checkpoint()
+
+    def count_handled(self) -> None:
+        """Advance the checkpoint past the events that another thread has just handled."""
 
     def mark(self) -> None:
         """Remember the events delivered so far. Once they are handled, `Progress.waiting` is cancelled."""
@@ -202,13 +207,32 @@ class SharedTransactionDelivery(BatchDelivery):
 class SharedCheckpointDelivery(BatchDelivery):
     """Gives `Handlers` one event after another, and stores the checkpoint at most once for each batch."""
 
+    _visit: Visit | None = None
+
+    def count_handled(self) -> None:
+        if self._visit is not None:
+            self._visit.count()
+
     async def _handle(self, batch: list[Event]) -> bool:
-        is_due = False
-        for event in batch:
+        caller, is_due, index = find_caller(), False, 0
+        while index < len(batch):
             await self._let_others_run()
-            if self._stop_signal.is_set or not await self.handler.handle(event):
+            first_attempt = None
+            if caller is not None and len(batch) - index > 1:
+                self._visit = visit = Visit(self.handler, self._progress, batch[index:])
+                try:
+                    await visit.run(caller)
+                finally:
+                    self._visit = None
+                is_due, index = is_due or visit.is_due, index + visit.handled
+                if index == len(batch):
+                    break
+                first_attempt = None if visit.outcome is None else visit.repeat_outcome
+            if first_attempt is None and self._stop_signal.is_set:
                 return False
-            is_due = self._progress.advance(event.checkpoint)
+            if not await self.handler.handle(batch[index], first_attempt):
+                return False
+            is_due, index = self._progress.advance(batch[index].checkpoint), index + 1
         if is_due:
             await self._progress.store()
         return True  # noqa: ASYNC910 - the batch is not empty

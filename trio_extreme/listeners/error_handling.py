@@ -23,6 +23,7 @@ from trio_extreme.operations.base import NO_ANSWER
 
 logger = logging.getLogger("trio_extreme.listeners")
 
+Attempt = Callable[[], Awaitable[object]]
 Append = Callable[[str, NewEvent], Awaitable[object]]
 
 _NOT_CALLED = object()
@@ -55,12 +56,15 @@ class GuardedHandler:
         self.transient_failures = TransientFailures(name)
         #: The `id` of each event or list whose handler has failed and is being retried.
         self.retried: set[int] = set()
-        self._call, self._on_error, self._append = call, on_error, append
+        self.call, self._on_error, self._append = call, on_error, append
         self._name, self._waits, self._is_of_log = name, waits, is_of_log
         self._retries = Retries(waits)
 
-    async def handle(self, given: Any) -> bool:
-        """Call the handler with an event or a list of events. Return whether that counts as handled."""
+    async def handle(self, given: Any, first_attempt: Attempt | None = None) -> bool:
+        """Call the handler with an event or a list of events. Return whether that counts as handled.
+
+        `first_attempt` stands for a call that was made already.
+        """
         # Not `waits.of` or `call_handler`, which would be more calls for each event.
         waits, wait = self._waits, object()
         waits.open[wait] = self._handling, given
@@ -71,7 +75,7 @@ class GuardedHandler:
             while True:
                 result: Any = _NOT_CALLED
                 try:
-                    result = self._call(given)
+                    result = self.call(given) if first_attempt is None or retries else first_attempt()
                     outcome = await result
                 except self._not_of_event as error:
                     self._note_if_transient(given, error)
@@ -107,7 +111,7 @@ class GuardedHandler:
     def _note_failure(self, given: Any, result: object, error: Exception, retries: int) -> OnError | NakAction:
         """Count a failure of the handler, and return the policy for it. `result` is what the call returned."""
         if result is not _NOT_CALLED:
-            check_awaitable(result, self._call)
+            check_awaitable(result, self.call)
         self.last_error = error
         self.errors += 1
         event = given[0] if isinstance(given, list) else given

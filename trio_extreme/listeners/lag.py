@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from copy import deepcopy
 from datetime import UTC, datetime
+from math import inf
 from operator import attrgetter
 from typing import Any, NamedTuple
 
@@ -21,10 +22,14 @@ from trio_extreme.listeners.delivery import Delivery
 from trio_extreme.listeners.progress import Progress
 from trio_extreme.listeners.source import Source
 from trio_extreme.model.events import Event
+from trio_extreme.model.notices import Notice
 from trio_extreme.model.values import ALL, Position
 from trio_extreme.reading.catch_up import CatchUpSubscription
 
 LAG_INTERVAL = 1.0
+
+_WANTED_FOR = 150.0
+"""Seconds after a read of the status. Metrics are usually exported once a minute."""
 
 MAX_COUNTED = 100_000
 """The lag in the log at which counting stops: each event has to be read for it."""
@@ -54,18 +59,32 @@ class Backlog:
 
     def __init__(self, source: Source) -> None:
         self.count: _Count | None = None
+        #: Any thread sets this when the application reads the status.
+        self.was_read = False
+        self._wanted_until = -inf
         self._source = source
 
-    async def refresh(self, checkpoint: Any, handled: int, epoch: object) -> None:
-        """Ask the server, if there is one. Another `epoch` means that `handled` has not followed the checkpoint."""
+    @property
+    def is_wanted(self) -> bool:
+        """Whether the application reads the lag. Counting the events of the log means downloading them."""
+        if self.was_read:
+            self.was_read, self._wanted_until = False, trio.current_time() + _WANTED_FOR
+        return trio.current_time() < self._wanted_until
+
+    async def refresh(self, checkpoint: Any, handled: int, epoch: object, *, enough: float = 1) -> None:
+        """Ask the server, if there is one. Unless the lag is wanted, counting stops at `enough` events.
+
+        Another `epoch` means that `handled` has not followed the checkpoint.
+        """
         known = self.count
         # The events of the log are counted, each of them once, unless the checkpoint has jumped or is past them.
         if self._source.stream != ALL or known is None or known.epoch != epoch or checkpoint > known.end:
             known = _Count(None, checkpoint, handled, epoch)
-        if self._source.conn.is_connected and known.handled_at_end - handled < MAX_COUNTED:
+        most = min(inf if self.is_wanted else enough, MAX_COUNTED) - (known.handled_at_end - handled)
+        if self._source.conn.is_connected and most > 0:
             # The listener meets the same error when it continues.
             with suppress(TrioExtremeError):
-                ahead = await self._source.look_ahead(known.end)
+                ahead = await self._source.look_ahead(known.end, inf if self.is_wanted else most)
                 self.count = _Count(known.first or ahead.first, ahead.end, known.handled_at_end + ahead.events, epoch)
 
 
@@ -75,6 +94,10 @@ class Lag:
     def __init__(self, source: Source, progress: Progress, delivery: Delivery) -> None:
         #: The listener has delivered all it has received, and waits for its subscription.
         self.is_receiving = False
+        #: Another replica works.
+        self.is_standby = False
+        #: That one has had nothing to do for a while, so only a rebuild can change the checkpoint.
+        self.is_quiet = False
         self._source = source
         self._progress = progress
         self._delivery = delivery
@@ -85,14 +108,14 @@ class Lag:
         self._last_read: Event | None = None
         # The number of events that were received, as `Progress.handled` counts.
         self._received = 0
-        self._backlog = Backlog(source)
+        self.backlog = Backlog(source)
         self._busy = trio.lowlevel.ParkingLot()
 
     def follow(self, subscription: CatchUpSubscription[Any] | None) -> None:
         """Note that the listener has a new subscription, or none."""
         self._subscription = subscription
         self._received = self._progress.handled
-        self._backlog.count = self._last_read = None
+        self.backlog.count = self._last_read = None
         if subscription is not None:
             self._events = ()
         self.stop_receiving()
@@ -114,21 +137,53 @@ class Lag:
     async def watch(self) -> None:
         """Ask the server whenever the listener has not turned to its subscription for a while."""
         while True:
-            received = self._received
+            received, jumps = self._received, self._progress.jumps
             await trio.sleep(LAG_INTERVAL)
             if self.is_receiving:
-                self._backlog.count = None
+                self.backlog.count = None
                 if len(self._events) > 1 and self._delivery.oldest is None:
                     # All are handled, and only a copy does not keep its whole page in memory.
                     self._events = [deepcopy(self._events[-1])]
                 await self._busy.park()
-            elif received == self._received:
-                await self._backlog.refresh(self._handled, self._progress.handled, self._progress.jumps)
+            elif received == self._received and (
+                self._source.stream != ALL or self.backlog.is_wanted or not self.oldest
+            ):
+                await self._ask_server(jumps)
+
+    async def _ask_server(self, jumps_before: int) -> None:
+        progress = self._progress
+        # A standby has to know whether a checkpoint is overdue.
+        enough = progress.max_unstored if self.is_standby and progress.max_unstored < inf else 1
+        await self.backlog.refresh(self._handled, progress.handled, progress.jumps, enough=enough)
+        count = self.backlog.count
+        if self.is_standby and count is not None and count.first is None and count.epoch == jumps_before:
+            try:
+                await self._until_next_event(count)
+            finally:
+                self.is_quiet = False
+                progress.waiters.note_news()
+
+    async def _until_next_event(self, count: _Count) -> None:
+        """Wait in a subscription, which costs nothing while it is idle, unlike a request each second."""
+        with suppress(TrioExtremeError):
+            async with self._source.subscribe(after=max(count.end, self._handled)) as events:
+                self.is_quiet = True
+                while self.is_standby and count.epoch == self._progress.jumps:
+                    with trio.move_on_after(LAG_INTERVAL):
+                        if not isinstance((await events.next_list_with_notices())[0], Notice):
+                            return
+
+    @property
+    def oldest(self) -> Event | None:
+        """The first event that is left, if the listener's subscription has handed it out."""
+        if self._subscription is None:
+            return None
+        return _first_after(self._handled, self._delivery.oldest, self._events, None)
 
     def measure(self, *, is_live: bool) -> Measure:
         """Return what is left. `is_live` says that the subscription has caught up."""
         # Each attribute is read once, because the listener's thread may replace it.
-        handled, received, subscription, backlog = self._handled, self._events, self._subscription, self._backlog.count
+        handled, received, subscription, backlog = self._handled, self._events, self._subscription, self.backlog.count
         buffered = None if subscription is None else subscription._lag  # noqa: SLF001 - no part of the interface
         oldest = _first_after(handled, self._delivery.oldest, received, backlog)
         if self._source.stream == ALL:

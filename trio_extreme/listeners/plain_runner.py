@@ -13,22 +13,26 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from functools import partial
+from math import inf
 from typing import Any
 
 import trio
 
 from trio_extreme.checkpoints.base import CheckpointMoved, Checkpoints, DatabaseUnavailable
+from trio_extreme.checkpoints.sql.driver_store import lock_timeout_of
 from trio_extreme.listeners.control import Control
 from trio_extreme.listeners.delivery import Delivery
 from trio_extreme.listeners.handlers import Handler, call_handler
 from trio_extreme.listeners.lag import Lag
 from trio_extreme.listeners.progress import is_before
-from trio_extreme.listeners.runner import SEARCH_DELAY, Replay, Runner
-from trio_extreme.listeners.source import Source
+from trio_extreme.listeners.reaching import Waiter
+from trio_extreme.listeners.runner import DATABASE_DELAY, SEARCH_DELAY, Look, Replay, Runner
+from trio_extreme.listeners.source import Frontier, ServerLoss, Source
 from trio_extreme.listeners.status import ListenerState, ListenerStatus, Rate
 from trio_extreme.listeners.transactions import TransactionalProgress
 from trio_extreme.model.notices import CaughtUp, Checkpoint, FellBehind, Notice, Reconnected, StreamMissing
 from trio_extreme.model.values import END, Position
+from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.reading.catch_up import CatchUpSubscription
 
 logger = logging.getLogger("trio_extreme.listeners")
@@ -38,6 +42,9 @@ _CLEANUP_TIME = 5.0
 
 _STANDBY_DELAY, _AWAITED_DELAY = 0.2, 0.05
 """Seconds between two looks of a waiting replica at the lock and the checkpoint, and the same during `reached`."""
+
+_QUIET_DELAY, _QUIET_LOAD_DELAY = 1.25, 5.0
+"""Seconds between two looks at the lock, and at the checkpoint, while no events come."""
 
 _RIVAL_DELAY = 1.0
 """Seconds for which a replica leaves the events to another that has committed first."""
@@ -60,13 +67,17 @@ class PlainRunner(Runner):
         caught_up: Callable[[], Awaitable[object]] | None,
     ) -> None:
         self.handler, self.progress, self.delivery = delivery.handler, delivery.handler.progress, delivery
-        super().__init__(source, control, self.progress.waits)
+        super().__init__(source, control, self.progress.waits, self.progress.waiters)
         self.checkpoints, self.standby, self.caught_up = checkpoints, standby, caught_up
         #: The subscription has handed out all stored events. The state is LIVE once they are handled too.
         self.has_all_stored = False
         self.rate = Rate()
         self.lag = Lag(source, self.progress, delivery)
-        self._watch_lag = self.lag.watch
+        self.backlog, self._watch_lag = self.lag.backlog, self.lag.watch
+        # `reached` has waited in vain for it to be started.
+        self._is_observer = False
+        # It gives up its lock, because it has lost the server.
+        self._is_cut_off = False
         self._task: trio.lowlevel.Task | None = None
         # What `reached` has found in the store, for the log.
         self._finding = "its store has not answered"
@@ -105,12 +116,23 @@ class PlainRunner(Runner):
     # --- reached
 
     async def reached(self, checkpoint: int | Position) -> None:
-        if not self.has_run:
-            # It may be about to start, and the store then need not be asked.
-            with trio.move_on_after(SEARCH_DELAY):
-                await self.progress.reached(checkpoint)
-        if is_before(None, checkpoint):
-            await super().reached(checkpoint)
+        progress = self.progress
+        await trio.lowlevel.checkpoint()
+        while True:
+            before, rollbacks = progress.stored, progress.rollbacks
+            is_left = is_before(progress.checkpoint, checkpoint)
+            if is_left and (progress.ended or not await self.waiters.wait(checkpoint, self._search)):
+                raise self._ended_before(checkpoint)
+            if progress.rollbacks != rollbacks:
+                continue
+            stored = progress.stored
+            is_news = is_before(before, checkpoint) and not is_before(stored, checkpoint)
+            if is_news or not self.has_run or not isinstance(progress, TransactionalProgress):
+                return
+            # The listener learns of a rebuild by another process only a moment later.
+            if not await progress.went_back(stored, checkpoint):
+                return
+            await trio.sleep(SEARCH_DELAY)
 
     def _describe_place(self) -> str:
         if self.has_run:
@@ -118,72 +140,89 @@ class PlainRunner(Runner):
         return f"a replica of {self.waits.who}, which does not run here; {self._finding}"
 
     @asynccontextmanager
-    async def _watching_store(self) -> AsyncIterator[Callable[..., Awaitable[bool]]]:
-        async def is_reached(checkpoint: int | Position, *, asks_server: bool) -> bool:
-            stored = await self.progress.peek()
-            self._finding = f"the stored checkpoint is {stored}"
-            if not is_before(stored, checkpoint):
-                return True
-            return asks_server and stored is not None and await self.source.has_none_between(stored, checkpoint)
-
+    async def _looking(self, own: Waiter) -> AsyncIterator[Look]:
+        if not self.has_run and not self._is_observer:
+            # It may be about to start, and the store then need not be asked.
+            with own.until_done(SEARCH_DELAY):
+                await trio.sleep_forever()
+            self._is_observer = True
         # Otherwise each look would connect, and run `setup`. The lock is never asked for.
-        has_session = isinstance(self.progress, TransactionalProgress)
-        async with self.checkpoints.stand_by(self.progress.name) if has_session else nullcontext():
-            yield is_reached
+        connects = not (self.has_run or own.is_done) and isinstance(self.progress, TransactionalProgress)
+        async with self.checkpoints.stand_by(self.progress.name) if connects else nullcontext():
+            yield self._look if self.has_run else self._look_in_store
+
+    async def _look(self, own: Waiter) -> None:
+        if (oldest := self.lag.oldest) is not None:
+            self.waiters.release(Frontier(oldest, oldest.checkpoint).covers)
+        elif self.control.state in (ListenerState.LIVE, ListenerState.WAITING):
+            await self._look_past(self.progress.checkpoint, own, self.waiters.ticket)
+
+    async def _look_in_store(self, own: Waiter) -> None:
+        ticket = self.waiters.ticket
+        stored = await self.progress.peek()
+        self._finding = f"the stored checkpoint is {stored}"
+        self.waiters.release(lambda checkpoint: not is_before(stored, checkpoint), ticket)
+        if stored is not None:
+            await self._look_past(stored, own, ticket)
+
+    async def _look_past(self, handled: int | Position | None, own: Waiter, ticket: int) -> None:
+        await self._ask_server(
+            own, ticket, partial(self.source.find_next, handled), lambda event: is_before(handled, event.checkpoint)
+        )
 
     async def is_reached(self, checkpoint: int | Position) -> bool:
-        handled = self.progress.checkpoint
         await trio.lowlevel.checkpoint()
-        return not is_before(handled, checkpoint) or await self._has_none_between(handled, checkpoint)
-
-    async def _has_none_between(self, handled: int | Position | None, checkpoint: int | Position) -> bool:
-        return self.source.conn.is_connected and await self.source.has_none_between(handled, checkpoint)
-
-    async def _until_reached(self, checkpoint: int | Position) -> None:
-        progress = self.progress
-        while True:
-            before = progress.stored
-            with trio.move_on_after(SEARCH_DELAY) as scope:
-                await progress.reached(checkpoint)
-            stored, is_idle = progress.stored, self.control.state in (ListenerState.LIVE, ListenerState.WAITING)
-            if scope.cancelled_caught and not (
-                is_idle and await self._has_none_between(progress.checkpoint, checkpoint)
-            ):
-                continue
-            is_news = is_before(before, checkpoint) and not is_before(stored, checkpoint)
-            # The listener learns of a rebuild by another process only a moment later.
-            if is_news or not (
-                isinstance(progress, TransactionalProgress) and await progress.went_back(stored, checkpoint)
-            ):
-                return
-            await trio.sleep(SEARCH_DELAY)
+        self.delivery.count_handled()
+        handled = self.progress.checkpoint
+        return not is_before(handled, checkpoint) or (await self.source.find_next(handled)).covers(checkpoint)
 
     # --- the lock
 
     def _begin(self) -> None:
-        self._task, self._stands_by, self._stored_at_loss = (
-            trio.lowlevel.current_task(),
-            self.standby,
-            self.progress.stored,
-        )
-        self.control.stop_signal.is_final = self.progress.ended = False
+        self._task, self._stands_by = trio.lowlevel.current_task(), self.standby
+        self._stored_at_loss = self.progress.stored
+        self.control.stop_signal.is_final = self.progress.ended = self._is_cut_off = False
         self.control.set_busy()
 
     async def _connect_and_work(self) -> None:
-        async with self._hold_when_free() if self._stands_by else self._hold():
-            # After a loss, the database may still keep the lock of our own old connection.
-            self._stands_by = self.standby or isinstance(self.progress, TransactionalProgress)
-            await self._work()
+        while not self.control.stop_signal.is_final:
+            while self._is_cut_off:
+                self.control.state = ListenerState.OFFLINE
+                if await self.source.ping():
+                    self._is_cut_off = False
+                else:
+                    await trio.sleep(DATABASE_DELAY)
+            async with self._hold_when_free() if self._stands_by else self._hold(), self._leaving_if_cut_off():
+                # After a loss, the database may still keep the lock of our own old connection.
+                self._stands_by = self.standby or isinstance(self.progress, TransactionalProgress)
+                await self._work()
+
+    @asynccontextmanager
+    async def _leaving_if_cut_off(self) -> AsyncIterator[None]:
+        """Stop after the current event if the server is lost for long, so that a replica that has it takes over."""
+
+        async def watch(seconds: float) -> None:
+            loss, control = ServerLoss(self.source, seconds), self.control
+            while not loss.has_lasted() or control.is_paused or control.intervention:  # noqa: ASYNC110 - no event
+                await trio.sleep(seconds / 4)
+            loss.report(self.waits.who, "its lock")
+            self._is_cut_off = True
+            control.stop_signal.set()
+
+        if not self.standby or (seconds := lock_timeout_of(self.checkpoints)) is None:
+            yield
+            return
+        async with open_plain_nursery() as nursery:
+            nursery.start_soon(watch, seconds)
+            yield
+            nursery.cancel_scope.cancel()
 
     def _go_offline(self, error: DatabaseUnavailable) -> bool:
         # A database that accepts connections and fails at the next event has not come back.
         is_in_doubt = self.control.state in (ListenerState.OFFLINE, ListenerState.CATCHING_UP)
         had_worked = not is_in_doubt or self.progress.stored != self._stored_at_loss
-        self.control.state, self.handler.last_error, self._stored_at_loss = (
-            ListenerState.OFFLINE,
-            error,
-            self.progress.stored,
-        )
+        self.control.state, self.handler.last_error = ListenerState.OFFLINE, error
+        self._stored_at_loss = self.progress.stored
         self.control.set_idle()
         return had_worked
 
@@ -200,15 +239,28 @@ class PlainRunner(Runner):
         standing_by = self.checkpoints.stand_by(self.progress.name)
         async with self.waits.around(standing_by, _TAKING_NAME, _LEAVING_NAME) as try_hold:
             with self.waits.probing(self._stalled_replica):
-                while not await self._try_hold(try_hold):
-                    await self.progress.load(self.source.before_start)
-                    self._wait_for_other_replica()
-                    with trio.move_on_after(_STANDBY_DELAY):
-                        await self.progress.until_awaited()
-                    await trio.sleep(_AWAITED_DELAY)
+                await self._until_held(try_hold)
             if self.control.state in (ListenerState.WAITING, ListenerState.OFFLINE):
                 logger.info("listener %r continues from the stored checkpoint", self.progress.name)
             yield
+
+    async def _until_held(self, try_hold: Callable[[], Awaitable[bool]]) -> None:
+        lag, load_at = self.lag, -inf
+        try:
+            while not await self._try_hold(try_hold):
+                if not lag.is_quiet or self.waiters.heap or trio.current_time() >= load_at:
+                    await self.progress.load(self.source.before_start)
+                    load_at = trio.current_time() + _QUIET_LOAD_DELAY
+                self._wait_for_other_replica()
+                lag.is_standby = True
+                if not self.waiters.heap:
+                    with trio.move_on_after(_QUIET_DELAY if lag.is_quiet else _STANDBY_DELAY) as scope:
+                        await self.waiters.until_news()
+                    if scope.cancelled_caught and lag.is_quiet:
+                        continue
+                await trio.sleep(_AWAITED_DELAY)
+        finally:
+            lag.is_standby = False
 
     async def _try_hold(self, try_hold: Callable[[], Awaitable[bool]]) -> bool:
         with self.waits.of(_TAKING_NAME):
@@ -285,7 +337,7 @@ class PlainRunner(Runner):
         control = self.control
         has_database = True
         try:
-            while not control.stop_signal.is_final:
+            while not control.stop_signal.is_final and not self._is_cut_off:
                 await self.progress.store()
                 control.is_working = True
                 control.set_idle()
@@ -297,7 +349,8 @@ class PlainRunner(Runner):
                     with self.waits.probing(self._stalled_pause):
                         await control.until_changed()
                 control.set_busy()
-                await self._follow()
+                if not self._is_cut_off:
+                    await self._follow()
             await self.progress.store()
         except DatabaseUnavailable:
             has_database = False
@@ -353,6 +406,7 @@ class PlainRunner(Runner):
 
     async def _go_live(self) -> None:
         self.control.state = ListenerState.LIVE
+        self.waiters.note_news()
         if self.caught_up is None:
             await trio.lowlevel.checkpoint()
             return

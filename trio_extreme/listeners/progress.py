@@ -10,8 +10,8 @@ import trio
 
 from trio_extreme.checkpoints.base import Checkpoints
 from trio_extreme.checkpoints.texts import BEFORE_FIRST, filter_mark, from_text, split_mark, to_text
-from trio_extreme.errors import DropReason, SubscriptionDropped
 from trio_extreme.listeners.partitions.layouts import refuse_partitions
+from trio_extreme.listeners.reaching import Waiters
 from trio_extreme.listeners.stalls import HANDLER, Waits
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import Position
@@ -53,6 +53,9 @@ class Progress:
         self.handled = 0
         #: How often the checkpoint has changed without an event being handled here.
         self.jumps = 0
+        #: How often it has gone back.
+        self.rollbacks = 0
+        self.waiters = Waiters()
         #: The time by which the checkpoint has to be stored.
         self.deadline = inf
         #: The scope in which the listener waits for events. It gets the deadline, whichever task sets that.
@@ -67,8 +70,6 @@ class Progress:
         # Handlers that run concurrently store one after another.
         self._storing = False
         self._store_turns = trio.lowlevel.ParkingLot()
-        self._waiters: dict[trio.Event, int | Position] = {}
-        self._awaited = trio.lowlevel.ParkingLot()
 
     @property
     def last_handled(self) -> int | Position | None:
@@ -100,6 +101,7 @@ class Progress:
         """Count everything up to here as handled, though not by this run."""
         if checkpoint != self.checkpoint:
             self.jumps += 1
+            self.rollbacks += self.checkpoint is not None and is_before(checkpoint, self.checkpoint)
         self.checkpoint = checkpoint
         self._wake()
 
@@ -110,7 +112,7 @@ class Progress:
         if not self._unstored and self._seconds < inf:
             self._set_deadline(trio.current_time() + self._seconds)
         self._unstored += events
-        if self._waiters:
+        if self.waiters.heap:
             self._wake()
         return self._unstored >= self.max_unstored or (self.deadline < inf and trio.current_time() >= self.deadline)
 
@@ -161,33 +163,10 @@ class Progress:
         """Return the checkpoint that the store has, and change nothing here."""
         return self._from_text(await self._checkpoints.load(self.name))
 
-    async def until_awaited(self) -> None:
-        """Wait until a task waits in `reached`."""
-        if self._waiters:
-            await trio.lowlevel.checkpoint()
-        else:
-            await self._awaited.park()
-
-    async def reached(self, checkpoint: int | Position) -> None:
-        """Wait until everything up to here is handled. Raises `SubscriptionDropped` if the listener ends before."""
-        await trio.lowlevel.checkpoint()
-        # A rebuild can take the checkpoint back before a task that was woken runs.
-        while is_before(self.checkpoint, checkpoint) and not self.ended:
-            waiter = trio.Event()
-            self._waiters[waiter] = checkpoint
-            self._awaited.unpark_all()
-            try:
-                await waiter.wait()
-            finally:
-                del self._waiters[waiter]
-        if is_before(self.checkpoint, checkpoint):
-            msg = f"listener {self.name!r} ended before it had handled {checkpoint}"
-            raise SubscriptionDropped(msg, DropReason.LEFT)
-
     def end(self) -> None:
         """Wake all waiting tasks, because the listener has ended."""
         self.ended = True
-        self._wake()
+        self.waiters.end()
 
     async def _load_text(self) -> str | None:
         with self.waits.of("its store to load the checkpoint"):
@@ -212,9 +191,9 @@ class Progress:
             self.deadline = self.waiting.deadline = self._timer.deadline = deadline
 
     def _wake(self) -> None:
-        for waiter, checkpoint in self._waiters.items():
-            if self.ended or not is_before(self.checkpoint, checkpoint):
-                waiter.set()
+        if self.waiters.heap:
+            self.waiters.release(lambda checkpoint: not is_before(self.checkpoint, checkpoint))
+            self.waiters.note_news()
 
 
 def is_before(handled: int | Position | None, checkpoint: int | Position) -> bool:

@@ -5,7 +5,9 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
+from copy import deepcopy
 from functools import partial
+from math import inf
 from typing import Any, TypeAlias
 
 import trio
@@ -14,8 +16,10 @@ from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.errors import DropReason, SubscriptionDropped
 from trio_extreme.listeners.control import Control
 from trio_extreme.listeners.handlers import Handler
+from trio_extreme.listeners.lag import Backlog
+from trio_extreme.listeners.reaching import Waiter, Waiters
 from trio_extreme.listeners.retry_logging import Outage, log_further_error
-from trio_extreme.listeners.source import Source
+from trio_extreme.listeners.source import Frontier, Source
 from trio_extreme.listeners.stalls import Waits
 from trio_extreme.listeners.status import ListenerState, ListenerStatus
 from trio_extreme.model.events import Event
@@ -26,7 +30,12 @@ DATABASE_DELAY = 0.5
 """Seconds between two attempts to reach a database."""
 
 SEARCH_DELAY = 0.25
-"""Seconds after which `reached` asks the server whether any event is left to wait for, and asks again."""
+"""The most seconds between two looks of `reached`, and for how long an answer of the server holds."""
+
+_SHORTEST_DELAY, _STORE_DELAY = 0.002, 0.01
+"""The least seconds between two looks, and the same if each is a query."""
+
+Look: TypeAlias = Callable[[Waiter], Awaitable[None]]
 
 Replay: TypeAlias = tuple[Callable[[Event], Awaitable[object]], int | Position | None]
 """The function that handles an event of a patch, and the checkpoint of the last such event."""
@@ -35,20 +44,26 @@ Replay: TypeAlias = tuple[Callable[[Event], Awaitable[object]], int | Position |
 class Runner(ABC):
     """Does the work of a `Listener`, after that has checked the arguments and the caller."""
 
+    backlog: Backlog
     #: Keeps the lag in `status` up to date, for ever.
     _watch_lag: Callable[[], Awaitable[None]]
 
-    def __init__(self, source: Source, control: Control, waits: Waits) -> None:
+    def __init__(self, source: Source, control: Control, waits: Waits, waiters: Waiters) -> None:
         self.source = source
         self.control = control
         self.waits = waits
+        self.waiters = waiters
         self.has_run = False
+        # The event that `reached` has found to be left, and when.
+        self._blocker: Event | None = None
+        self._asked_at = -inf
 
     async def run(self, task_status: trio.TaskStatus[None]) -> None:
         """Work until the listener ends. After the database was lost, start again from the stored checkpoint."""
         self.control.task_status, self.has_run = task_status, True
         outage, log_further = Outage(self.waits.who, "its database"), partial(log_further_error, self.waits.who)
         self._begin()
+        self.waiters.note_news()
         try:
             async with self.waits.watched(), open_first_error_nursery(log_further) as nursery:
                 nursery.start_soon(self._watch_lag)
@@ -101,21 +116,51 @@ class Runner(ABC):
                 with self.waits.of("rebuild(): its function clear, or a lock that its transaction needs"):
                     await self._reset(clear)
 
-    async def reached(self, checkpoint: int | Position) -> None:
-        """Wait until everything up to a checkpoint is handled. A listener that was never started asks its store."""
+    async def _search(self, own: Waiter) -> None:
+        """Find out what is reached, for all waiters, until this one is done."""
         # Not the listener's own waits: it may not run, and it is the caller that is stalled.
-        waits, outage = Waits(f"reached({checkpoint})"), Outage(f"reached() of {self.waits.who}", "its database")
+        waits, outage = Waits(f"reached({own.checkpoint})"), Outage(f"reached() of {self.waits.who}", "its database")
+        with own.until_done(_SHORTEST_DELAY):
+            # Usually the event is on its way.
+            await trio.sleep_forever()
+        if own.is_done:
+            return
         async with waits.watched():
             with waits.probing(self._describe_place):
-                while not self.has_run:
+                while not own.is_done:
+                    had_run = self.has_run
                     try:
-                        async with self._watching_store() as is_reached:
-                            if await poll(partial(is_reached, checkpoint), lambda: self.has_run):
-                                return
+                        async with self._looking(own) as look:
+                            while not own.is_done and self.has_run == had_run:
+                                await self._look_and_wait(look, own)
                     except DatabaseUnavailable as error:
                         outage.note(error)
                         await trio.sleep(DATABASE_DELAY)
-                await self._until_reached(checkpoint)
+
+    async def _look_and_wait(self, look: Look, own: Waiter) -> None:
+        began = trio.current_time()
+        await look(own)
+        with own.until_done():
+            # A long wait needs no quick answer.
+            quiet = trio.current_time() - self.waiters.news_at
+            if self.waiters.news_at < began:
+                with trio.move_on_after(min(quiet / 10, SEARCH_DELAY)):
+                    await self.waiters.until_news()
+            await trio.sleep(_SHORTEST_DELAY if self.has_run else _STORE_DELAY)
+
+    async def _ask_server(
+        self, own: Waiter, ticket: float, ask: Callable[[], Awaitable[Frontier]], is_left: Callable[[Event], bool]
+    ) -> None:
+        """Release the waiters for which no event is left. Do not ask while the last answer is known to hold."""
+        if self._blocker is not None and is_left(self._blocker) and trio.current_time() < self._asked_at + SEARCH_DELAY:
+            return
+        with own.until_done():
+            frontier = await ask()
+            self._blocker, self._asked_at = frontier.event and deepcopy(frontier.event), trio.current_time()
+            self.waiters.release(frontier.covers, ticket)
+
+    def _ended_before(self, checkpoint: int | Position) -> SubscriptionDropped:
+        return SubscriptionDropped(f"{self.waits.who} ended before it had handled {checkpoint}", DropReason.LEFT)
 
     # --- the differences
 
@@ -124,16 +169,16 @@ class Runner(ABC):
         """Return what `reached` waits for."""
 
     @abstractmethod
-    def _watching_store(self) -> AbstractAsyncContextManager[Callable[..., Awaitable[bool]]]:
-        """Connect, and yield `is_reached(checkpoint, asks_server=…)`, which goes by the stored checkpoint."""
+    def _looking(self, own: Waiter) -> AbstractAsyncContextManager[Look]:
+        """Yield a function that releases waiters. A listener that was never started connects to its store for that."""
 
     @abstractmethod
     async def is_reached(self, checkpoint: int | Position) -> bool:
         """Return whether nothing is left to handle up to a checkpoint, as far as can be known."""
 
     @abstractmethod
-    async def _until_reached(self, checkpoint: int | Position) -> None:
-        """Wait for a checkpoint, once it has been started. Raises `SubscriptionDropped` if it ends before."""
+    async def reached(self, checkpoint: int | Position) -> None:
+        """Wait until everything up to a checkpoint is handled. Raises `SubscriptionDropped` if it ends before."""
 
     @property
     @abstractmethod
@@ -171,18 +216,3 @@ class Runner(ABC):
     @abstractmethod
     async def _reset(self, clear: Callable[[Any], Awaitable[object]]) -> None:
         """Call `clear(db)`, and store the checkpoint before `start`, in one transaction."""
-
-
-async def poll(is_reached: Callable[..., Awaitable[bool]], is_over: Callable[[], bool]) -> bool:
-    """Return True once `is_reached(asks_server=…)` does, or False once `is_over()` is true."""
-    began = trio.current_time()
-    search_at = began + SEARCH_DELAY
-    while not is_over():
-        now = trio.current_time()
-        if await is_reached(asks_server=now >= search_at):
-            return True
-        if now >= search_at:
-            search_at = trio.current_time() + SEARCH_DELAY
-        # A long wait needs no quick answer.
-        await trio.sleep(min(max(0.01, (now - began) / 10), SEARCH_DELAY))
-    return False

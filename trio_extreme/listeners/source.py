@@ -13,7 +13,7 @@ from trio_extreme.checkpoints.texts import BEFORE_FIRST
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import InvalidArgument, StreamNotFound, refuse
 from trio_extreme.listeners.handlers import STOP
-from trio_extreme.listeners.retry_logging import Outage
+from trio_extreme.listeners.retry_logging import Outage, logger
 from trio_extreme.listeners.status import ListenerState
 from trio_extreme.model.events import Event
 from trio_extreme.model.filters import Filter
@@ -28,12 +28,26 @@ _COUNTED_AT_ONCE = 4000
 """How many events of the log one call of `look_ahead` reads at most."""
 
 
+_PING_TIME = 5.0
+
+
 class Ahead(NamedTuple):
     """The events after a checkpoint: the first one, their number, and the checkpoint up to which they were counted."""
 
     first: Event | None
     events: int
     end: Any
+
+
+class Frontier(NamedTuple):
+    """The first event that is left and its checkpoint, or else None and the checkpoint up to which none is."""
+
+    event: Event | None
+    checkpoint: Any
+
+    def covers(self, checkpoint: Any) -> bool:
+        """Return whether no event is left up to a checkpoint."""
+        return bool(checkpoint <= self.checkpoint if self.event is None else checkpoint < self.checkpoint)
 
 
 class Source:
@@ -58,10 +72,11 @@ class Source:
         #: The checkpoint before the first event of the stream or the log.
         self.beginning: Any = _LOG_START if stream == ALL else BEFORE_FIRST
         self.filter = filter
+        self.resolves_links = stream != ALL if resolve_links is None else resolve_links
         self._credentials = credentials
         self._options: dict[str, Any] = {
             "on_ahead": on_ahead,
-            "resolve_links": stream != ALL if resolve_links is None else resolve_links,
+            "resolve_links": self.resolves_links,
             "require_master": require_master,
             "page_size": page_size,
             "credentials": credentials,
@@ -138,58 +153,73 @@ class Source:
             refuse("written", f"a WriteResult or a checkpoint of {self.stream!r}", written)
         return checkpoint
 
-    async def has_none_between(self, handled: int | Position | None, checkpoint: int | Position) -> bool:
-        """Return whether the server has no event after `handled` and up to the checkpoint. False if it is offline."""
-        after: Any = self.beginning if handled is None else handled
-        try:
-            if isinstance(checkpoint, Position):
-                return await self._none_left_in_log(after, checkpoint)
-            return await self._none_left_in_stream(after, checkpoint)
-        except UNAVAILABLE:
-            return False
+    @property
+    def has_server(self) -> bool:
+        """Whether the server answers, as far as is known. A connection to a proxy stays open without it."""
+        session = self.conn._engine.current.alive  # noqa: SLF001 - no part of the interface
+        return self.conn.is_connected and session is not None and not session.is_unanswered
 
-    async def has_no_such_between(self, handled: Any, checkpoint: Any, is_such: Callable[[Event], bool]) -> bool:
-        """Like `has_none_between`, but only the events count for which `is_such` is true."""
+    async def ping(self) -> bool:
+        """Return whether the server answers within a few seconds."""
+        with trio.move_on_after(_PING_TIME), suppress(*UNAVAILABLE):
+            await self.conn.ping(credentials=self._credentials)
+            return True
+        return False
+
+    async def find_next(self, handled: Any) -> Frontier:
+        """Return how far the server has no event after a checkpoint. Without a server, that is not far."""
+        after = self.beginning if handled is None else handled
+        try:
+            if self.conn.is_connected:
+                return await (self._next_in_log(after) if self.stream == ALL else self._next_or_last(after))
+        except UNAVAILABLE:
+            pass
+        return Frontier(None, after)
+
+    async def find_next_such(self, after: Any, until: Any, is_such: Callable[[Event], bool]) -> Frontier:
+        """Like `find_next`, but up to `until`, only the events count for which `is_such` is true."""
+        if not self.conn.is_connected:
+            return Frontier(None, after)
         options = {name: self._options[name] for name in ("resolve_links", "credentials")}
         events: AsyncIterable[Event]
         if self.stream == ALL:
-            events = self.conn.read_all(start=handled, filter=self.filter, **options)
+            events = self.conn.read_all(start=after, filter=self.filter, **options)
         else:
-            events = self.conn.read_stream(self.stream, start=handled + 1, **options)
+            events = self.conn.read_stream(self.stream, start=after + 1, **options)
         try:
             with suppress(StreamNotFound):
                 async for event in events:
-                    if event.checkpoint > checkpoint:
-                        break
-                    if event.checkpoint > handled:
-                        if is_such(event):
-                            return False
-                        handled = event.checkpoint
+                    if event.checkpoint > after:
+                        if event.checkpoint > until or is_such(event):
+                            return Frontier(event, event.checkpoint)
+                        after = event.checkpoint
+                        if after == until:
+                            return Frontier(None, after)
         except UNAVAILABLE:
-            return False
-        return handled == checkpoint or await self.has_none_between(handled, checkpoint)
+            return Frontier(None, after)
+        return await self.find_next(after)
 
-    async def look_ahead(self, after: int | Position) -> Ahead:
-        """Count the events after a checkpoint: all of a stream, and the next few thousand of the log."""
+    async def look_ahead(self, after: int | Position, most: float) -> Ahead:
+        """Count the events after a checkpoint: all of a stream, and about `most` of the log, or a few thousand."""
         if isinstance(after, Position):
-            return await self._look_ahead_in_log(after)
+            return await self._look_ahead_in_log(after, int(min(most + 1, _COUNTED_AT_ONCE)))
         try:
             first, last = await self._next_in_stream(after)
         except StreamNotFound:
             return Ahead(None, 0, after)
         return Ahead(None, 0, after) if first is None else Ahead(first, last - first.number + 1, last)
 
-    async def _look_ahead_in_log(self, after: Position) -> Ahead:
+    async def _look_ahead_in_log(self, after: Position, count: int) -> Ahead:
         head = await self.conn.head(credentials=self._credentials)
         first, events, read, end = None, 0, 0, after
         async for event in self.conn.read_all(
-            start=after, count=_COUNTED_AT_ONCE, filter=self.filter, credentials=self._credentials
+            start=after, count=count, filter=self.filter, credentials=self._credentials
         ):
             read += 1
             if event.position > after:
                 first, events, end = first or event, events + 1, event.position
         # Events that the filter leaves out need not be searched again.
-        return Ahead(first, events, end if read == _COUNTED_AT_ONCE else max(end, head))
+        return Ahead(first, events, end if read == count else max(end, head))
 
     async def _next_in_stream(self, after: int) -> tuple[Event | None, int]:
         """Return the first event after this number, if there is one, and the number of the last event."""
@@ -199,27 +229,47 @@ class Source:
         events = [event async for event in reader]
         return events[0] if events else None, reader.last_number
 
-    async def _none_left_in_stream(self, handled: int, number: int) -> bool:
+    async def _next_or_last(self, after: int) -> Frontier:
         try:
-            first, last = await self._next_in_stream(handled)
+            first, last = await self._next_in_stream(after)
         except StreamNotFound as error:
             # It was deleted, or this is a replica that does not have it yet.
-            return error.last_number is not None and error.last_number >= number
-        return last >= number and (first is None or first.number > number)
+            return Frontier(None, after if error.last_number is None else error.last_number)
+        return Frontier(first, last if first is None else first.checkpoint)
 
-    async def _none_left_in_log(self, handled: Position, position: Position) -> bool:
-        if position.inclusive:
-            exists = await self.conn.head(credentials=self._credentials) >= position
-        else:
-            before = Position(position.commit, position.prepare, inclusive=True)
-            exists = await self._next_position(before, None) is not None
-        # A replica that has the position has everything before it too.
-        event = await self._next_position(handled, self.filter) if exists else None
-        return exists and (event is None or event > position)
+    async def _next_in_log(self, after: Position) -> Frontier:
+        # First, because a replica that has this position has everything before it too.
+        head = await self.conn.head(credentials=self._credentials)
+        # The first event may be the one at the checkpoint.
+        for count in (2, None):
+            read = 0
+            async for event in self.conn.read_all(
+                start=after, count=count, filter=self.filter, credentials=self._credentials
+            ):
+                if event.position > after:
+                    return Frontier(event, event.position)
+                read += 1
+            if read != count:
+                break
+        return Frontier(None, head)
 
-    async def _next_position(self, after: Position, filter: Filter | None) -> Position | None:
-        """Return the position of the first event after this one, or None if there is none yet."""
-        async for event in self.conn.read_all(start=after, filter=filter, credentials=self._credentials):
-            if event.position > after:
-                return event.position
-        return None
+
+class ServerLoss:
+    """Measures for how long a listener has had no server. Ask it regularly."""
+
+    def __init__(self, source: Source, seconds: float) -> None:
+        self._source = source
+        self._seconds = seconds
+        self._since: float | None = None
+
+    def has_lasted(self) -> bool:
+        if self._source.has_server:
+            self._since = None
+        elif self._since is None:
+            self._since = trio.current_time()
+        return self._since is not None and trio.current_time() - self._since >= self._seconds
+
+    def report(self, who: str, what: str) -> None:
+        """Log that the listener gives something up, and measure anew."""
+        self._since = None
+        logger.warning("%s has had no server for %g s, and leaves %s to other replicas", who, self._seconds, what)

@@ -23,6 +23,7 @@ from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.handlers import STOP, call_handler
 from trio_extreme.listeners.partitions.layouts import refuse_partitions
 from trio_extreme.listeners.progress import STORING, Progress, is_before
+from trio_extreme.listeners.reaching import SharedCall
 from trio_extreme.listeners.retry_logging import log_further_error
 from trio_extreme.listeners.stalls import describe
 from trio_extreme.model.filters import Filter
@@ -48,6 +49,22 @@ class TransactionalProgress(Progress):
         self._in_doubt: int | Position | None = None
         self._transactions = 0
         self._in_transaction = False
+        self._peek_together = SharedCall(self.peek)
+
+    @property
+    def rest(self) -> tuple[int, str] | None:
+        """The count of its transactions and its stored text, or None during a transaction."""
+        return None if self._in_transaction or self._stored_text is None else (self._transactions, self._stored_text)
+
+    def texts_to(self, checkpoint: int | Position) -> tuple[str | None, str]:
+        """Return the stored text, and the one for a checkpoint."""
+        return self._stored_text, self._to_text(checkpoint)
+
+    def note_stored(self, checkpoint: int | Position) -> None:
+        """Note that another task has moved the stored checkpoint here, past no event."""
+        self._transactions += 1
+        self.checkpoint = self.stored = checkpoint
+        self._stored_text = self._to_text(checkpoint)
 
     async def handle(self, handle: _Handle, given: Any) -> object:
         """Call a handler in a transaction that moves the checkpoint past its event, or its list of events."""
@@ -96,7 +113,7 @@ class TransactionalProgress(Progress):
         if known is None or self.ended:
             return False
         try:
-            stored = await self.peek()
+            stored = await self._peek_together()
         except DatabaseUnavailable:
             return False
         if isinstance(known, Position):

@@ -27,6 +27,10 @@ class Caller(Protocol):
         """Await a function where the caller is. If it is concurrent, blocking code runs it in a worker thread."""
         ...
 
+    def visit_handlers(self, function: Callable[[], Awaitable[Any]]) -> Awaitable[Any]:
+        """Like `visit`, but the function can call a listener's handler, which then runs there without a detour."""
+        ...
+
 
 current_caller: ContextVar[Any] = ContextVar("current_call")
 """The `Caller` that a Trio task works for. The faces set it."""

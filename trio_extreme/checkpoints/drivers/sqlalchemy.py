@@ -248,7 +248,8 @@ class Connection(FrameworkConnection):
 
     def _execute(self, sql: str, parameters: tuple[object, ...]) -> Result:
         result = self._connection.execute(_as_text(sql), {f"p{index}": each for index, each in enumerate(parameters)})
-        return Result([tuple(row) for row in result], 0) if result.returns_rows else Result([], result.rowcount)
+        rows = [tuple(row) for row in result] if result.returns_rows else None
+        return Result([], result.rowcount) if rows is None else Result(rows, len(rows))
 
     def _close_session(self, close: Callable[[HandlerSession], None]) -> None:
         session, self._session, self._report, self._connection.is_lent = self._session, None, None, False

@@ -29,6 +29,9 @@ Ts = TypeVarTuple("Ts")
 class DriverSession(Session):
     """A session on a `Connection`."""
 
+    #: Begins a transaction that moves no checkpoint by itself, such as a rebuild.
+    _first_statement = "SELECT 1"
+
     def __init__(
         self, name: str, store: object, connection: Connection, memory: Memory, *, is_concurrent: bool
     ) -> None:
@@ -50,6 +53,10 @@ class DriverSession(Session):
     async def query(self, sql: str, *parameters: object) -> list[tuple[Any, ...]]:
         """Run a statement of the store's own, and return its rows. In a transaction's block it is part of that."""
         return await self.run_own(self._query, sql, parameters)
+
+    async def try_statement(self, harmless_code: str, sql: str, *parameters: object) -> None:
+        """Run a statement outside a transaction, and ignore the error with this code."""
+        await self.run_own(self._try, harmless_code, sql, parameters)
 
     @asynccontextmanager
     async def prepared(self, schema: str | None) -> AsyncIterator[None]:  # noqa: ARG002 - for PostgreSQL
@@ -139,6 +146,13 @@ class DriverSession(Session):
     def _execute(self, sql: str, *parameters: object) -> Result:
         return self.connection.execute(sql, *parameters)
 
+    def _try(self, harmless_code: str, sql: str, parameters: tuple[object, ...] = ()) -> None:
+        try:
+            self.connection.execute(sql, *parameters)
+        except self.driver_error as error:
+            if code_of(error) != harmless_code:
+                raise
+
     def _query(self, sql: str, parameters: tuple[object, ...]) -> list[tuple[Any, ...]]:
         if self._state is State.ENTERED:
             self._begin_once()
@@ -154,7 +168,7 @@ class DriverSession(Session):
         self.connection.begin()
         if self._move is None:
             # Some drivers begin only with a statement, and no transaction would look like one that has ended.
-            self.connection.execute("SELECT 1")
+            self.connection.execute(self._first_statement)
         self.connection.begun_at = monotonic()
 
     def _commit(self) -> None:

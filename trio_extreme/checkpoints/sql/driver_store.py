@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager
 from importlib import import_module
 from typing import Any
 
@@ -14,13 +13,14 @@ from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.drivers.base import Database
 from trio_extreme.checkpoints.sql.driver_session import DriverSession
 from trio_extreme.checkpoints.sql.errors import leaves_of
+from trio_extreme.checkpoints.sql.postgres.pool import Pool, logging_in, make_room, using_pool
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.checkpoints.sql.postgres.tables import Memory
 from trio_extreme.checkpoints.sql.session import Db, Session
 from trio_extreme.checkpoints.sql.store import SqlCheckpoints
 from trio_extreme.errors import CheckpointError, refuse
 from trio_extreme.model.extras import is_installed
-from trio_extreme.model.values import utf8_size
+from trio_extreme.model.values import check_integer, utf8_size
 
 _MAX_TIMEOUT = 86_400
 _MAX_SCHEMA_SIZE = 63
@@ -44,7 +44,7 @@ class DriverStore(SqlCheckpoints[Db]):
     _driver: str
     _if_missing: str
 
-    def __init__(self, address: object, schema: str | None, timeout: float) -> None:
+    def __init__(self, address: object, schema: str | None, timeout: float, pool_size: int | None) -> None:
         try:
             driver = import_module(f"trio_extreme.checkpoints.drivers.{self._driver}")
         except ImportError as error:
@@ -55,11 +55,13 @@ class DriverStore(SqlCheckpoints[Db]):
             refuse("timeout", f"from 1 to {_MAX_TIMEOUT:,} seconds", timeout)
         if schema is not None and not _is_schema_name(schema):
             refuse("schema", f"a name of 1 to {_MAX_SCHEMA_SIZE} bytes", schema)
+        if pool_size is not None:
+            check_integer("pool_size", pool_size, 1, wanted="None, or a number of connections, 1 or more")
         self._database: Database = driver.Database(address, timeout)
         if schema is not None and not self._database.is_postgres:
             refuse("schema", "None, unless the database is PostgreSQL", schema)
         super().__init__()
-        self._address, self._schema, self._timeout = address, schema, timeout
+        self._address, self._schema, self._timeout, self._pool_size = address, schema, timeout, pool_size
         self._memories: dict[str, Memory] = {}
 
     def __repr__(self) -> str:
@@ -72,7 +74,7 @@ class DriverStore(SqlCheckpoints[Db]):
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         vars(self).update(state)
-        DriverStore.__init__(self, state["_address"], state["_schema"], state["_timeout"])
+        DriverStore.__init__(self, state["_address"], state["_schema"], state["_timeout"], state.get("_pool_size"))
 
     async def _reserve(self, session: Session) -> None:
         deadline = trio.current_time() + _RELEASE_TIME
@@ -85,16 +87,19 @@ class DriverStore(SqlCheckpoints[Db]):
             await trio.sleep(_RETRY_DELAY)
 
     @asynccontextmanager
-    async def _open(self, name: str, *, is_concurrent: bool = False) -> AsyncIterator[Any]:
+    async def _open(self, name: str) -> AsyncIterator[Any]:
         """Connect, create the tables, load the checkpoint, and keep the connection alive during the block."""
         memory = self._memories.setdefault(name, Memory())
-        if is_concurrent:
-            # A further connection of a running listener must not create a table that a restore has just dropped.
-            memory = dataclasses.replace(memory, is_interrupted=True)
-        connection = await self._database.connect()
         try:
-            session = self._session_class()(name, self, connection, memory, is_concurrent=is_concurrent)
-            async with session.prepared(self._schema):
+            connection = await self._database.connect()
+        except DatabaseUnavailable:
+            make_room(self._database)
+            raise
+        try:
+            session = self._session_class()(name, self, connection, memory, is_concurrent=False)
+            async with AsyncExitStack() as stack:
+                with logging_in(connection):
+                    await stack.enter_async_context(session.prepared(self._schema))
                 yield session
         except BaseException as error:
             if any(isinstance(leaf, DatabaseUnavailable) for leaf in leaves_of(error)):
@@ -105,3 +110,12 @@ class DriverStore(SqlCheckpoints[Db]):
 
     def _session_class(self) -> type[DriverSession]:
         return PostgresSession if self._database.is_postgres else DriverSession
+
+
+def lock_timeout_of(store: object) -> float | None:
+    """Return the `timeout` of a store that has PostgreSQL's locks, or None for any other."""
+    return store._timeout if isinstance(store, DriverStore) and store._database.is_postgres else None  # noqa: SLF001
+
+
+def pool_of(store: DriverStore[Any]) -> AbstractContextManager[Pool]:
+    return using_pool(store, store._database, store._pool_size)  # noqa: SLF001 - no part of the interface

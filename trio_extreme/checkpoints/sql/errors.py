@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from enum import Enum, auto
 
+DEADLOCK = "40P01"
 IN_FAILED_TRANSACTION = "25P02"
 NO_PRIVILEGE = "42501"
 NO_TABLE = "42P01"
@@ -128,6 +129,11 @@ def classify_login(error: BaseException) -> Cause:
     if not is_operational(error):
         return Cause.STATEMENT
     return Cause.OUTAGE if _ANSWERED.search(str(unwrap(error))) else Cause.OPERATIONAL
+
+
+def is_conflict(error: BaseException) -> bool:
+    """Return whether a store's error is a deadlock or a serialization failure, which leave the connection usable."""
+    return error.__cause__ is not None and code_of(error.__cause__) in (DEADLOCK, "40001")
 
 
 def is_rejected_data(error: BaseException) -> bool:

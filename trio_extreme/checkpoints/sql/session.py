@@ -139,6 +139,11 @@ class Session(ABC):
         # An error of the store that a statement of the handler raised. It counts even if the handler catches it.
         self._failure: CheckpointError | None = None
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether it has no transaction, not even one whose rollback has failed."""
+        return self._state is State.NONE
+
     async def load(self) -> str | None:
         if (move := self._open_move()) is not None:
             # The handler's statement may keep the connection for a long time.
@@ -302,7 +307,7 @@ class Session(ABC):
                 raise
             return False
 
-    def _statement_of(self, move: Move) -> tuple[str, *tuple[str, ...]]:
+    def _statement_of(self, move: Move) -> tuple[str, *tuple[object, ...]]:
         """Return the SQL that moves a checkpoint, followed by its parameters."""
         if move.old is None:
             return self._format(self.statements.insert), move.new, move.name or self.name

@@ -14,7 +14,7 @@ class Result(NamedTuple):
     """The outcome of one of the store's own statements."""
 
     rows: list[tuple[Any, ...]]
-    #: The number of rows that it has changed.
+    #: The number of rows that it has changed or returned.
     changed: int
 
 
@@ -51,9 +51,34 @@ POSTGRES = Statements(
     # A row that does not exist cannot be locked, so it is created first, with an empty text.
     lock="INSERT INTO {table} (name, checkpoint) VALUES (%s, '') ON CONFLICT (name) DO UPDATE SET name = excluded.name",
 )
+# Under SERIALIZABLE, an UPDATE would count as a read of the other listeners' rows. An upsert reads nothing. If it
+# inserts, no row is returned, and the transaction is rolled back.
+POSTGRES_SERIALIZABLE = POSTGRES._replace(
+    compare_and_swap="""
+        WITH move (new, name, old) AS (SELECT CAST(%s AS text), CAST(%s AS text), CAST(%s AS text)), moved AS (
+            INSERT INTO {table} AS stored (name, checkpoint) SELECT name, '' FROM move
+            ON CONFLICT (name) DO UPDATE SET checkpoint = (SELECT new FROM move)
+            WHERE stored.checkpoint = (SELECT old FROM move) AND stored.tableoid = {id} RETURNING checkpoint
+        )
+        SELECT 1 FROM moved WHERE checkpoint <> ''
+    """
+)
+#: It follows `compare_and_swap`, and takes a lock until the transaction ends.
+POSTGRES_MARK = " AND pg_try_advisory_xact_lock_shared(CAST(%s AS bigint))"
 POSTGRES_CHECK_AND_LOAD = "SELECT to_regclass(%s) = {id}, (SELECT checkpoint FROM {table} WHERE name = %s LIMIT 1)"
 POSTGRES_LOAD_MANY = """
     SELECT name, checkpoint FROM {table} WHERE (name = %s OR starts_with(name, %s)) AND tableoid = {id} ORDER BY name
+"""
+POSTGRES_DIGEST_MANY = """
+    SELECT md5(string_agg(name || checkpoint, ' ' ORDER BY name)) FROM {table}
+    WHERE (name = %s OR starts_with(name, %s)) AND tableoid = {id}
+"""
+POSTGRES_SWAP_UNLOCKED = """
+    UPDATE {table} AS stored SET checkpoint = free.new FROM (
+        SELECT name, new FROM {table} AS candidate
+        JOIN json_to_recordset(CAST(CAST(%s AS text) AS json)) AS move (name text, old text, new text) USING (name)
+        WHERE checkpoint = old AND candidate.tableoid = {id} FOR UPDATE OF candidate SKIP LOCKED
+    ) AS free WHERE stored.name = free.name RETURNING stored.name
 """
 POSTGRES_OVERWRITE_MANY = """
     INSERT INTO {table} (name, checkpoint) SELECT * FROM json_each_text(CAST(CAST(%s AS text) AS json))

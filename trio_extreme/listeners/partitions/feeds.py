@@ -115,9 +115,17 @@ class Feed:
     def remove(self, queue: Queue) -> None:
         del self.queues[queue.number]
         queue.feed = None
+        if queue.count:
+            queue.arrival.unpark()
         self.room.unpark()
         if not self.queues:
             self.scope.cancel()
+
+    def wake_gatherers(self) -> None:
+        """Wake the tasks that have events, and wait for more to fill a batch."""
+        for queue in self.queues.values():
+            if queue.count:
+                queue.arrival.unpark()
 
     def hand_over(self, other: Feed) -> None:
         for queue in list(self.queues.values()):
@@ -146,6 +154,7 @@ class Feeds:
         self._max_events = max_events
         self._waits = waits
         self._on_answer = on_answer
+        self._queues: set[Queue] = set()
         # Tuples, because any thread may read them.
         self._running: tuple[Feed, ...] = ()
         self._furthest_ended: tuple[Feed, ...] = ()
@@ -154,6 +163,12 @@ class Feeds:
     def live_position(self) -> Any:
         """The checkpoint up to which new events were received, or None unless a feed has caught up."""
         return max((feed.position for feed in self._running if feed.live_since is not None), default=None)
+
+    def set_limit(self, limit: Any) -> None:
+        if limit != self.limit:
+            self.limit = limit
+            for queue in self._queues:
+                queue.arrival.unpark()
 
     def extend(self, number: int, checkpoint: Any) -> Any:
         """Return the furthest checkpoint up to which a partition is known to have no event after this one."""
@@ -167,9 +182,11 @@ class Feeds:
     @contextmanager
     def open_queue(self, number: int, after: Any) -> Iterator[Queue]:
         queue = Queue(number, after)
+        self._queues.add(queue)
         try:
             yield queue
         finally:
+            self._queues.remove(queue)
             if queue.feed is not None:
                 queue.feed.remove(queue)
 
@@ -180,6 +197,11 @@ class Feeds:
         if queue.feed is not None:
             queue.feed.room.unpark()
         return queue.take(most, self.limit)
+
+    def is_filling(self, queue: Queue) -> bool:
+        """Return whether a queue is about to get more stored events. Its task is woken when that ends."""
+        feed = queue.feed
+        return feed is not None and feed.live_since is None and not feed.room and self.limit is None
 
     def _find_feed(self, after: Any) -> Feed:
         for feed in self._running:
@@ -228,6 +250,7 @@ class Feeds:
         await trio.lowlevel.checkpoint()
         while full := [queue for queue in feed.queues.values() if queue.is_full(self._max_events)]:
             if not any(queue.is_starving for queue in feed.queues.values()):
+                feed.wake_gatherers()
                 await feed.room.park()
                 continue
             for queue in full:
@@ -247,6 +270,7 @@ class Feeds:
             feed.live_since = None
         elif isinstance(notice, CaughtUp):
             feed.live_since = feed.position
+            feed.wake_gatherers()
         # `CaughtUp` follows a missing stream.
         if not isinstance(notice, StreamMissing):
             self._on_answer()

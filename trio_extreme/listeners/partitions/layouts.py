@@ -3,7 +3,7 @@
 Each partition has a row in the table of checkpoints: partition 0 under the listener's name, the others under
 `NAME:partition:1` and so on. A row means: all events of this partition up to this checkpoint are handled.
 
-Its text is `format 3, 16 partitions by key stream: 41@people`, which names the layout. So a transaction that moves a
+Its text is `format 3, 16 partitions by key stream.2: 41@people`, which names the layout. So a transaction that moves a
 row from the text it saw last also fails if the layout has changed, and a listener without partitions cannot mistake the
 first row for its own. A single partition has no such prefix: it is the checkpoint of a listener without partitions.
 Rows that a layout does not use are empty, because the role may lack the right to delete them.
@@ -24,6 +24,9 @@ from trio_extreme.errors import CheckpointError, InvalidArgument
 from trio_extreme.model.events import LINK_TYPE, Event
 
 MAX_PARTITIONS = 256
+
+DEFAULT_KEY, FORMER_DEFAULT_KEY = "stream.2", "stream"
+"""The versions of `entity_of` and `stream_of`."""
 
 KEY_VERSION = re.compile(r"[A-Za-z0-9_.-]{1,40}")
 
@@ -113,8 +116,14 @@ def aligned_rows(layout: Layout, text: str) -> dict[int, str]:
     return dict.fromkeys(range(layout.partitions), layout.prefix + text)
 
 
+def entity_of(event: Event) -> str | bytes:
+    """Return the default key: the event's stream, or for `$$name`, which has the notice of a deletion, `name`."""
+    stream = stream_of(event)
+    return stream.removeprefix("$$") if isinstance(stream, str) else stream.removeprefix(b"$$")
+
+
 def stream_of(event: Event) -> str | bytes:
-    """Return the default key. A link has that of its event, so it stays in its partition when the event is deleted."""
+    """Return the default key of release 0.4. A link has that of its event, and keeps it when the event is deleted."""
     return event.data.partition(b"@")[2] if event.type == LINK_TYPE else event.stream
 
 

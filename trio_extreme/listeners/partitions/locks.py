@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
+
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.listeners.partitions.layouts import Layout
 from trio_extreme.listeners.partitions.rebalancing import Census
@@ -16,51 +18,65 @@ class Locks:
         #: The partitions that this replica owns.
         self.owned: set[int] = set()
         self.is_halting = False
-        self._session = session
+        #: The transactions of departed replicas that the last census has found.
+        self.orphans: set[tuple[int, str]] = set()
+        self._session, self._locks = session, session.locks
+        self._membership = session.key_of(session.name)
         self._asked = asked
         self._key_version = key_version
+
+    @property
+    def marks(self) -> tuple[int, ...]:
+        """The keys of the shared locks that mark a transaction as this replica's."""
+        return self._key(_connection_of(self.replica)), self._key("connection")
 
     async def announce(self) -> None:
         """Say what this replica asks for. It counts once it has joined."""
         for topic in (_key(self._key_version), _layout(self._asked)):
-            await self._session.try_lock(self._name(topic), shared=True)
+            await self._locks.try_take(self._key(topic), shared=True)
 
     async def try_join(self) -> bool:
         """Share the lock that a listener without partitions holds alone. Return False while one does."""
-        return await self._session.try_lock(shared=True)
+        return await self._locks.try_take(self._membership, shared=True)
+
+    async def leave(self) -> None:
+        for number in list(self.owned):
+            await self.release(number)
+        await self._locks.release(self._membership, shared=True)
 
     async def set_halting(self, *, is_halting: bool) -> None:
         if is_halting != self.is_halting:
             self.is_halting = is_halting
-            change = self._session.try_lock if is_halting else self._session.unlock
-            await change(self._name("halt"), shared=True)
+            change = self._locks.try_take if is_halting else self._locks.release
+            await change(self._key("halt"), shared=True)
 
     async def try_take(self, number: int) -> bool:
-        if await self._session.try_lock(self._name(_partition(number))):
+        if await self._locks.try_take(self._key(_partition(number))):
             self.owned.add(number)
         return number in self.owned
 
     async def release(self, number: int) -> None:
         self.owned.remove(number)
-        await self._session.unlock(self._name(_partition(number)))
-
-    async def adopt(self, session: PostgresSession) -> None:
-        """Mark a connection for transactions as this replica's."""
-        # In this order, so that it never looks abandoned.
-        for topic in (_connection_of(self.replica), "connection"):
-            await session.try_lock(self._name(topic), shared=True)
+        await self._locks.release(self._key(_partition(number)))
 
     async def take_census(self, stored: Layout) -> Census:
-        """Return who holds which lock, and end the connections of replicas that are gone."""
-        session, by_key = self._session, await self._session.lock_holders()
+        """Return who holds which lock, and end the transactions of replicas that are gone."""
+        by_key, transactions = defaultdict[int, set[int]](set), {}
+        for key, pid, transaction in await self._locks.of_holders(self._membership, self._key("connection")):
+            by_key[key].add(pid)
+            transactions[pid] = transaction
 
         def holders(topic: str) -> set[int]:
-            return by_key[session.key_of(self._name(topic))]
+            return by_key[self._key(topic)]
 
-        replicas = by_key[session.key_of(session.name)]
+        replicas = by_key[self._membership]
         # A replica that froze in a pipeline or a COPY would keep its partition's row locked: no timeout runs there.
-        for pid in holders("connection").difference(*(holders(_connection_of(each)) for each in replicas)):
-            await session.terminate(pid)
+        pids = holders("connection").difference(*(holders(_connection_of(each)) for each in replicas))
+        orphans = {(pid, transactions[pid]) for pid in pids}
+        # Only one that stays: after it, the same connection may work for another listener.
+        for orphan in orphans & self.orphans:
+            await self._locks.terminate(*orphan)
+        self.orphans = orphans
         return Census(
             replicas=list(replicas),
             suited=list(replicas if stored.partitions == 1 else replicas & holders(_key(stored.key_version))),
@@ -70,8 +86,8 @@ class Locks:
             owned={number for number in range(stored.partitions) if holders(_partition(number))},
         )
 
-    def _name(self, topic: str) -> str:
-        return f"{self._session.name}:partitions:{topic}"
+    def _key(self, topic: str) -> int:
+        return self._session.key_of(f"{self._session.name}:partitions:{topic}")
 
 
 def _key(version: str) -> str:

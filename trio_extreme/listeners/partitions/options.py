@@ -6,23 +6,35 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
-from trio_extreme.checkpoints.sql.driver_store import DriverStore
+from trio_extreme.checkpoints.sql.driver_store import DriverStore, lock_timeout_of
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.checkpoints.texts import filter_mark, to_text
 from trio_extreme.errors import InvalidArgument, refuse
 from trio_extreme.listeners.control import StopSignal
 from trio_extreme.listeners.delivery import Delivery
 from trio_extreme.listeners.parking import is_parked_by
-from trio_extreme.listeners.partitions.layouts import KEY_VERSION, Layout, partition_of, stream_of
+from trio_extreme.listeners.partitions.layouts import (
+    DEFAULT_KEY,
+    FORMER_DEFAULT_KEY,
+    KEY_VERSION,
+    Layout,
+    entity_of,
+    hash_of,
+    partition_of,
+    stream_of,
+)
 from trio_extreme.listeners.source import Source
 from trio_extreme.listeners.transactions import TransactionalProgress
-from trio_extreme.model.events import Event
+from trio_extreme.model.events import LINK_TYPE, TOMBSTONE_TYPE, Event
+from trio_extreme.model.metadata import METADATA_TYPE
 from trio_extreme.model.values import ALL, Position, is_integer
 
 CONNECTIONS = 16
 """How many transactions a replica runs at a time, unless `concurrency` is given."""
+
+_MAY_LACK_DATA = (LINK_TYPE, METADATA_TYPE, TOMBSTONE_TYPE)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -54,28 +66,46 @@ class Options:
         """Return the rows with which the listener starts after a checkpoint: a single partition."""
         return {0: to_text(checkpoint, self.source.stream) + filter_mark(self.source.filter)}
 
-    def open_session(self, *, is_concurrent: bool = False) -> AbstractAsyncContextManager[PostgresSession]:
+    @property
+    def timeout(self) -> float:
+        return cast("float", lock_timeout_of(self.store))
+
+    def open_session(self) -> AbstractAsyncContextManager[PostgresSession]:
         """Return a context manager for a new connection to the database, without any lock."""
-        return self.store._open(self.name, is_concurrent=is_concurrent)  # noqa: SLF001 - no part of the interface
+        return self.store._open(self.name)  # noqa: SLF001 - no part of the interface
+
+    def suits(self, layout: Layout) -> bool:
+        """Return whether this replica can tell the partition of an event in a layout."""
+        return layout.suits(self.key_version) or (self.key is None and layout.suits(FORMER_DEFAULT_KEY))
 
     def router(self, layout: Layout) -> Callable[[Event], int]:
         """Return the function that gives an event's partition in a layout that suits the key."""
-        key = stream_of if self.key is None else self._key_in_log if self.source.stream == ALL else self.key
-        return partial(partition_of, key=key, partitions=layout.partitions)
+        default = stream_of if layout.key_version == FORMER_DEFAULT_KEY else entity_of
+        return partial(partition_of, key=default if self.key is None else self._own_key, partitions=layout.partitions)
 
-    def _key_in_log(self, event: Event) -> object:
+    def _own_key(self, event: Event) -> object:
         assert self.key is not None
-        # The listener's own links come back in the log, and have none of the data that a key may read.
-        return stream_of(event) if is_parked_by(event, self.name) else self.key(event)
+        if self.source.stream == ALL and is_parked_by(event, self.name):
+            # The listener's own links come back in the log.
+            return stream_of(event)
+        if event.type not in _MAY_LACK_DATA:
+            return self.key(event)
+        if event.type == LINK_TYPE and not self.source.resolves_links and b'"$deleted"' not in event.metadata:
+            return self.key(event)
+        try:
+            hash_of(key := self.key(event))
+        except Exception:  # noqa: BLE001 - the notice of a deletion, or a dead link, has none of the data that it reads
+            return entity_of(event)
+        return key
 
 
 def check_store(store: object) -> DriverStore[Any]:
-    if not isinstance(store, DriverStore) or not store._database.is_postgres:  # noqa: SLF001 - no part of the interface
+    if lock_timeout_of(store) is None:
         raise InvalidArgument(
             f"partitions= needs the locks of PostgreSQL, and this {type(store).__name__} has none: use "
             "PostgresCheckpoints, or the store for SQLAlchemy or Django with a PostgreSQL database"
         )
-    return store
+    return cast("DriverStore[Any]", store)
 
 
 def check_key(key: object, version: object) -> str:
@@ -83,7 +113,7 @@ def check_key(key: object, version: object) -> str:
     if key is None:
         if version is not None:
             raise InvalidArgument(f"key_version={version!r} names a version of key=; without one, leave it out")
-        return "stream"
+        return DEFAULT_KEY
     if not callable(key):
         refuse("key", "a function that takes an event", key)
     text = "1" if version is None else str(version) if is_integer(version, 0) else version

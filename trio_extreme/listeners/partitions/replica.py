@@ -1,28 +1,32 @@
-"""The task of a listener with partitions. It follows the plan of `rebalancing.py`, four times a second."""
+"""The task of a listener with partitions. It follows the plan of `rebalancing.py`."""
 
 from __future__ import annotations
 
 import logging
-from functools import partial
+from collections.abc import Callable
 from typing import Any
 
 import trio
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
+from trio_extreme.checkpoints.sql.driver_store import pool_of
+from trio_extreme.checkpoints.sql.postgres.pool import Borrower
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.listeners.control import Control
 from trio_extreme.listeners.partitions.feeds import MAX_EVENTS, Feeds
 from trio_extreme.listeners.partitions.layout_changes import Alignment, change_layout, other_key_error, store_start
-from trio_extreme.listeners.partitions.layouts import Layout, Stored
+from trio_extreme.listeners.partitions.layouts import Layout, Stored, row_prefix
 from trio_extreme.listeners.partitions.locks import Locks
 from trio_extreme.listeners.partitions.options import Options
-from trio_extreme.listeners.partitions.pool import Pool
 from trio_extreme.listeners.partitions.rebalancing import Census, Plan, plan
+from trio_extreme.listeners.partitions.rows import needing_table
 from trio_extreme.listeners.partitions.status import View
-from trio_extreme.listeners.partitions.worker import PartitionRow, Worker
-from trio_extreme.listeners.retry_logging import log_further_error
+from trio_extreme.listeners.partitions.worker import PartitionRow, Worker, pass_foreign_events
+from trio_extreme.listeners.retry_logging import Outage, log_further_error
+from trio_extreme.listeners.source import ServerLoss
 from trio_extreme.listeners.stalls import Waits
 from trio_extreme.listeners.status import ListenerState
+from trio_extreme.model.values import END
 from trio_extreme.net.nursery import open_first_error_nursery
 
 logger = logging.getLogger("trio_extreme.listeners")
@@ -36,7 +40,7 @@ _LEAVING_TIME = 2.0
 class Replica:
     """Takes, runs and releases partitions."""
 
-    def __init__(self, options: Options, control: Control, waits: Waits) -> None:
+    def __init__(self, options: Options, control: Control, waits: Waits, on_progress: Callable[[], None]) -> None:
         self.waits = waits
         self.view = View(options, control, waits)
         #: A handler has ended the listener.
@@ -45,10 +49,13 @@ class Replica:
         self.is_quiet = False
         #: Tasks wait here for a change of `is_quiet` or of the state.
         self.changed = trio.lowlevel.ParkingLot()
-        self.pool: Pool
+        self.pool: Borrower
         self._options = options
         self._control = control
         self._locks: Locks
+        self._session: PostgresSession
+        self._loss = ServerLoss(options.source, options.timeout)
+        self._on_progress = on_progress
         self._nursery: trio.Nursery
         self._alignment = Alignment()
         self._has_warned_of_deadlock = self._has_warned_of_key = False
@@ -59,28 +66,36 @@ class Replica:
         """Take the next step at once."""
         self._control.changed.set()
 
-    async def work(self, session: PostgresSession) -> None:
-        options = self._options
-        self._locks = Locks(session, options.layout, options.key_version)
-        open_session = partial(options.open_session, is_concurrent=True)
-        async with open_first_error_nursery(self._log_further_error) as connections:
-            self.pool = Pool(connections, open_session, self._locks.adopt, options.connections, self.waits.who)
-            try:
-                async with open_first_error_nursery(self._log_further_error) as self._nursery:
-                    self._nursery.start_soon(self.view.watch.run, session)
-                    with self.waits.probing(lambda: self._obstacle):
-                        await self._join()
-                        await self._share()
-                    self._nursery.cancel_scope.cancel()
-            finally:
-                self.is_quiet = False
-                await self._control.stop_working()  # noqa: ASYNC102 - it is shielded
-                self.pool.close()
-            connections.cancel_scope.cancel()
+    def row(self, layout: Layout, number: int) -> PartitionRow:
+        return PartitionRow(self._options, layout, number, self.view.watch, self.pool, self._session)
 
-    async def _join(self) -> None:
+    async def work(self, session: PostgresSession) -> None:
+        options, refusals = self._options, Outage(self.waits.who, "a further connection, and goes on with fewer")
+        self._session, self._locks = session, Locks(session, options.layout, options.key_version)
+        with pool_of(options.store) as pool:
+            async with Borrower(pool, session, options.connections, refusals.note).joined() as self.pool:
+                self.pool.marks = self._locks.marks
+                try:
+                    async with open_first_error_nursery(self._log_further_error) as self._nursery:
+                        self._nursery.start_soon(self.view.watch.run, session)
+                        with self.waits.probing(lambda: self._obstacle):
+                            await self._take_part()
+                        self._nursery.cancel_scope.cancel()
+                finally:
+                    self.is_quiet = False
+                    await self._control.stop_working()  # noqa: ASYNC102 - it is shielded
+
+    async def _take_part(self) -> None:
         self._obstacle = "its database to answer"
         await self._locks.announce()
+        while True:
+            await self._join()
+            await self._share()
+            if self.is_stopping:
+                return
+            await self._stay_out()
+
+    async def _join(self) -> None:
         while not await self._locks.try_join():
             await self.view.watch.look()
             self._obstacle = "the replica without partitions to end" if self.view.has_lag else None
@@ -90,41 +105,78 @@ class Replica:
         self.is_quiet, self._control.is_working, self._obstacle = False, True, None
         self.view.feeds = None
 
+    async def _stay_out(self) -> None:
+        """Leave the partitions to the other replicas, until the server answers or this one has to halt them."""
+        self._loss.report(self.waits.who, "its partitions")
+        await self._locks.leave()
+        self._obstacle = "the server"
+        self.set_state(ListenerState.OFFLINE)
+        while not self._is_halting and not await self._options.source.ping():
+            await self.view.watch.look()
+            await trio.sleep(_INTERVAL)
+
+    @property
+    def _is_halting(self) -> bool:
+        return self._control.is_paused or self._control.intervention == "patched"
+
+    @property
+    def _is_leaving(self) -> bool:
+        return self.is_stopping or (self._loss.has_lasted() and not self._is_halting)
+
     async def _share(self) -> None:
-        while not self.is_stopping or self.view.workers:
-            self._control.changed = trio.Event()
+        digest, settled = None, None
+        while not self._is_leaving or self.view.workers:
+            is_woken, self._control.changed = self._control.changed.is_set(), trio.Event()
             with self.waits.of("its database, or the server, to answer while it shares the partitions"):
-                await self._step()
-            with trio.move_on_after(_INTERVAL):
+                if settled is None or is_woken or self._is_leaving:
+                    digest, settled = None, await self._step()
+                else:
+                    # While nothing changes, this one short query is all that the listener costs.
+                    async with needing_table(self._session):
+                        before, digest = digest, await self._session.digest(row_prefix(self._options.name))
+                    if digest == before:
+                        self._report(*settled)
+                    else:
+                        settled = await self._step()
+                await pass_foreign_events(self.view.workers.values(), self._session)
+            with trio.move_on_after(_INTERVAL if settled is None else 2 * _INTERVAL):
                 await self._control.changed.wait()
 
-    async def _step(self) -> None:
+    async def _step(self) -> tuple[Layout, Census] | None:
+        """Follow the plan. If nothing is left to do until the rows or the locks change, return what it has found."""
         options, locks, view = self._options, self._locks, self.view
-        is_halting = self._control.is_paused or self._control.intervention == "patched"
-        self.is_quiet &= is_halting
-        await locks.set_halting(is_halting=is_halting)
+        self.is_quiet &= self._is_halting
+        await locks.set_halting(is_halting=self._is_halting)
+        rests = {worker: worker.progress.rest for worker in view.workers.values()}
         stored = await view.watch.look()
         if stored is None:
-            await store_start(options, self.pool)
-            self.wake()
-            return
+            # Waiting for the server here would keep a replica that is cut off from leaving.
+            if options.source.start is not END or options.source.has_server:
+                await store_start(options, self.pool)
+                self.wake()
+            return None
+        for worker, rest in rests.items():
+            worker.check_row(rest, stored)
         feeds = self._enter(stored.layout)
         census = await locks.take_census(stored.layout)
-        todo = Plan(0) if self.is_stopping else plan(locks.replica, options.layout, stored.layout, census)
+        todo = Plan(0) if self._is_leaving else plan(locks.replica, options.layout, stored.layout, census)
         numbers = set(range(stored.layout.partitions))
         if todo.change is not None and locks.owned >= numbers:
-            feeds.limit = self._limit(stored)
+            feeds.set_limit(self._limit(stored))
             if await self._try_change(stored, todo.change):
-                return
+                return None
         else:
-            feeds.limit, self._alignment = None, Alignment()
+            feeds.set_limit(None)
+            self._alignment = Alignment()
         if await self._take(todo.share, numbers - census.owned):
             # They start after the next look, together with any that wait already, and so share a feed.
             self.wake()
         else:
             await self._keep(todo.share, stored.layout, feeds)
-        self.pool.shrink(len(locks.owned) + is_halting)
         self._report(stored.layout, census)
+        is_leaving = any(worker.stop_signal.is_set for worker in view.workers.values())
+        is_settled = todo == Plan(len(view.workers)) == Plan(len(locks.owned)) and not is_leaving and not locks.orphans
+        return (stored.layout, census) if is_settled else None
 
     def _report(self, layout: Layout, census: Census) -> None:
         """Tell other tasks, and the log, where the last step has left this replica."""
@@ -136,9 +188,9 @@ class Replica:
             is_quiet=locks.is_halting and not (census.owned or view.workers),
         )
         self._obstacle = None
-        if not layout.suits(self._options.key_version):
+        if not self._options.suits(layout):
             self._obstacle = f"a replica with key_version={layout.key_version!r} to level the partitions"
-        elif not locks.owned:
+        elif not locks.owned and not self._loss.has_lasted():
             self._control.report_started()
         if census.is_halted and view.has_lag:
             self._obstacle = "resume(), or the end of a patch, in this replica or another; events are left"
@@ -183,7 +235,7 @@ class Replica:
             await change_layout(options, self.pool, stored, layout)
             self.wake()
             return True
-        if not stored.layout.suits(options.key_version) and options.source.conn.is_connected:
+        if not options.suits(stored.layout) and options.source.conn.is_connected:
             if self._control.task_status is not None:
                 raise other_key_error(options, stored.layout)
             # A replica with the stored key may be about to connect again.
@@ -217,9 +269,8 @@ class Replica:
                 self.wake()
                 continue
             room -= 1
-            if layout.suits(self._options.key_version):
-                row = PartitionRow(self._options, layout, number, self.view.watch, self.pool)
-                workers[number] = Worker(row, feeds, self._warn_of_deadlock)
+            if self._options.suits(layout):
+                workers[number] = Worker(self.row(layout, number), feeds, self._warn_of_deadlock, self._on_progress)
                 self._nursery.start_soon(self._run_worker, workers[number])
 
     async def _run_worker(self, worker: Worker) -> None:

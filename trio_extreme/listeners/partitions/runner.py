@@ -4,24 +4,29 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any
 
 import trio
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
-from trio_extreme.errors import DropReason, SubscriptionDropped
+from trio_extreme.checkpoints.sql.driver_store import pool_of
+from trio_extreme.checkpoints.texts import BEFORE_FIRST
 from trio_extreme.listeners.control import Control
 from trio_extreme.listeners.handlers import Handler, call_handler
+from trio_extreme.listeners.partitions.layouts import Stored
 from trio_extreme.listeners.partitions.options import Options
 from trio_extreme.listeners.partitions.replica import Replica
 from trio_extreme.listeners.partitions.rows import load_rows, replace_rows
-from trio_extreme.listeners.partitions.worker import PartitionRow
-from trio_extreme.listeners.runner import Replay, Runner, poll
+from trio_extreme.listeners.reaching import Waiter, Waiters
+from trio_extreme.listeners.runner import SEARCH_DELAY, Look, Replay, Runner
 from trio_extreme.listeners.stalls import Waits
 from trio_extreme.listeners.status import ListenerState, ListenerStatus
 from trio_extreme.listeners.transactions import TransactionalProgress
 from trio_extreme.model.events import Event
 from trio_extreme.model.values import Position
+
+_Load = Callable[[], Awaitable[Stored | None]]
 
 _HALT = "the partitions of all replicas to finish their transactions"
 
@@ -30,11 +35,11 @@ class PartitionedRunner(Runner):
     """Runs a listener with partitions."""
 
     def __init__(self, options: Options, control: Control) -> None:
-        super().__init__(options.source, control, Waits(f"listener {options.name!r}"))
+        super().__init__(options.source, control, Waits(f"listener {options.name!r}"), Waiters())
         self._options = options
-        self._replica = Replica(options, control, self.waits)
+        self._replica = Replica(options, control, self.waits, self.waiters.note_news)
         self._view = self._replica.view
-        self._watch_lag = self._view.watch_lag
+        self.backlog, self._watch_lag = self._view.backlog, self._view.watch_lag
 
     @property
     def status(self) -> ListenerStatus:
@@ -58,6 +63,7 @@ class PartitionedRunner(Runner):
 
     def _end(self) -> None:
         self._view.watch.end()
+        self.waiters.end()
         self._replica.set_state(ListenerState.STOPPED)
 
     # --- pause, patch and rebuild
@@ -77,7 +83,7 @@ class PartitionedRunner(Runner):
         options, stored = self._options, self._view.watch.latest
         if stored is None:
             return None
-        if not stored.layout.suits(options.key_version):
+        if not options.suits(stored.layout):
             raise trio.BusyResourceError(f"{self.waits.who} is waiting; patch a replica with the former key")
         partition_of = options.router(stored.layout)
         progresses: dict[int, TransactionalProgress] = {}
@@ -85,8 +91,7 @@ class PartitionedRunner(Runner):
         async def handle_again(event: Event) -> object:
             number = partition_of(event)
             if number not in progresses:
-                row = PartitionRow(options, stored.layout, number, self._view.watch, self._replica.pool)
-                progresses[number] = row.new_progress()
+                progresses[number] = self._replica.row(stored.layout, number).new_progress()
                 await progresses[number].load(None)
             # A partition that is behind has not handled it for the first time.
             is_handled = event.checkpoint <= stored.checkpoints[number]
@@ -96,38 +101,57 @@ class PartitionedRunner(Runner):
 
     async def _reset(self, clear: Callable[[Any], Awaitable[object]]) -> None:
         options = self._options
-        async with options.open_session() as session, session.open_transaction(None) as db:
-            # First, so that each partition's transaction either has ended or has to wait.
-            await replace_rows(session, options.rows_at(self.source.rebuilt))
-            await call_handler(clear, db, argument="clear")
+        with pool_of(options.store) as pool:
+            async with pool.reserve(), options.open_session() as session, session.open_transaction(None) as db:
+                # First, so that each partition's transaction either has ended or has to wait.
+                await replace_rows(session, options.rows_at(self.source.rebuilt))
+                await call_handler(clear, db, argument="clear")
 
     # --- reached
 
     def _describe_place(self) -> str:
         return f"{self.waits.who}, whose slowest partition is at {self.status.place}"
 
-    @asynccontextmanager
-    async def _watching_store(self) -> AsyncIterator[Callable[..., Awaitable[bool]]]:
-        async def is_reached(checkpoint: int | Position, *, asks_server: bool) -> bool:
-            stored = await load_rows(session, self.source.stream, self._options.where)
-            return await self._view.has_reached(stored, checkpoint, asks_server=asks_server)
-
-        async with self._options.open_session() as session:
-            yield is_reached
+    async def reached(self, checkpoint: int | Position) -> None:
+        view = self._view
+        if view.watch.has_ended or not await self.waiters.wait(checkpoint, self._search):  # noqa: SIM102 - two steps
+            if not await view.has_reached(view.last_known, checkpoint, asks_server=False):
+                raise self._ended_before(checkpoint)
 
     async def is_reached(self, checkpoint: int | Position) -> bool:
+        async with self._loading() as load:
+            return await self._view.has_reached(await load(), checkpoint, asks_server=True)
+
+    @asynccontextmanager
+    async def _loading(self) -> AsyncIterator[_Load]:
+        """Yield a function that loads the rows: on a connection of its own, if the listener was never started."""
         if self.has_run:
-            return await self._view.has_reached(await self._view.watch.look(), checkpoint, asks_server=True)
-        async with self._watching_store() as is_reached:
-            return await is_reached(checkpoint, asks_server=True)
+            yield self._view.watch.look
+            return
+        async with self._options.open_session() as session:
+            yield partial(load_rows, session, self.source.stream, self._options.where)
 
-    async def _until_reached(self, checkpoint: int | Position) -> None:
-        view = self._view
+    @asynccontextmanager
+    async def _looking(self, own: Waiter) -> AsyncIterator[Look]:  # noqa: ARG002 - it need not wait
+        async with self._loading() as load:
+            yield partial(self._look, load)
 
-        async def is_reached(*, asks_server: bool) -> bool:
-            stored = await view.watch.look()
-            return not view.watch.has_ended and await view.has_reached(stored, checkpoint, asks_server=asks_server)
-
-        has_ended = not await poll(is_reached, lambda: view.watch.has_ended)
-        if has_ended and not await view.has_reached(view.last_known, checkpoint, asks_server=False):
-            raise SubscriptionDropped(f"{self.waits.who} ended before it had handled {checkpoint}", DropReason.LEFT)
+    async def _look(self, load: _Load, own: Waiter) -> None:
+        view, waiters, ticket = self._view, self.waiters, self.waiters.ticket
+        if any(oldest.checkpoint <= waiters.first for each in view.workers.values() if (oldest := each.oldest)):
+            # Its worker reports when that event is handled.
+            return
+        stored = await load()
+        if stored is None:
+            waiters.release(lambda checkpoint: checkpoint == BEFORE_FIRST, ticket)
+            return
+        places = view.places(stored)
+        slowest, now = min(places), trio.current_time()
+        waiters.release(lambda checkpoint: checkpoint <= slowest, ticket)
+        # While events flow, the feeds soon know more, and asking the server would read those events again.
+        is_early = now < max(self._asked_at, own.since) + SEARCH_DELAY and view.is_busy(slowest)
+        if not own.is_done and not is_early:
+            is_left = view.is_left(stored, places)
+            await self._ask_server(
+                own, ticket, partial(self.source.find_next_such, slowest, waiters.last, is_left), is_left
+            )

@@ -6,6 +6,7 @@ all partitions. The server is asked only where that is not enough.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 import trio
@@ -46,7 +47,7 @@ class View:
         self._amended: tuple[Stored | None, Stored | None] = None, None
         # The error that each worker had at the last sample.
         self._sampled: dict[Worker, Exception | None] = {}
-        self._backlog = Backlog(options.source)
+        self.backlog = Backlog(options.source)
 
     # --- how far they have come
 
@@ -65,14 +66,20 @@ class View:
         places = self.places(stored)
         if min(places) >= checkpoint:
             return True
-        if not asks_server or not self._source.conn.is_connected:
-            return False
-        partition_of, is_suited = self._options.router(stored.layout), stored.layout.suits(self._options.key_version)
+        is_left = self.is_left(stored, places)
+        return asks_server and (await self._source.find_next_such(min(places), checkpoint, is_left)).covers(checkpoint)
 
-        def is_left(event: Event) -> bool:
-            return not is_suited or event.checkpoint > places[partition_of(event)]
+    def is_left(self, stored: Stored, places: list[Any]) -> Callable[[Event], bool]:
+        """Return a function that tells whether an event comes after the checkpoint of its partition."""
+        if not self._options.suits(stored.layout):
+            return lambda event: bool(event.checkpoint > min(places))
+        partition_of = self._options.router(stored.layout)
+        return lambda event: bool(event.checkpoint > places[partition_of(event)])
 
-        return await self._source.has_no_such_between(min(places), checkpoint, is_left)
+    def is_busy(self, slowest: Any) -> bool:
+        """Return whether its feeds are reading, or have seen events after this checkpoint."""
+        live_position = self._live_position
+        return bool(self.workers) and (live_position is None or slowest < live_position)
 
     @property
     def last_known(self) -> Stored | None:
@@ -118,7 +125,7 @@ class View:
     @property
     def has_lag(self) -> bool:
         """Whether the server had events that are left, when it was asked last."""
-        count = self._backlog.count
+        count = self.backlog.count
         return count is not None and count.handled_at_end > 0
 
     async def watch_lag(self) -> None:
@@ -131,14 +138,14 @@ class View:
             # Counting the log would slow the replica down.
             is_reading = self._source.stream == ALL and bool(self.workers) and live_position is None and place != before
             if place is None or keeps_up or is_reading:
-                self._backlog.count = None
+                self.backlog.count = None
             else:
                 # Other replicas handle events too, so each new checkpoint needs a new count.
-                await self._backlog.refresh(place, 0, epoch=place)
+                await self.backlog.refresh(place, 0, epoch=place)
             received, before = live_position, place
 
     def _measure(self, place: Any, workers: list[Worker]) -> Measure:
-        ahead, live_position, is_of_log = self._backlog.count, self._live_position, self._source.stream == ALL
+        ahead, live_position, is_of_log = self.backlog.count, self._live_position, self._source.stream == ALL
         if place is None:
             return Measure()
         if ahead is not None and ahead.first is not None and place < ahead.end:

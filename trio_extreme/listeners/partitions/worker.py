@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
 from math import inf
@@ -11,13 +11,15 @@ from typing import Any
 import trio
 
 from trio_extreme.checkpoints.base import CheckpointMoved, DatabaseUnavailable
+from trio_extreme.checkpoints.sql.errors import DEADLOCK, code_of
+from trio_extreme.checkpoints.sql.postgres.pool import Borrower
+from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.checkpoints.sql.session import Move
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
 from trio_extreme.listeners.control import StopSignal
 from trio_extreme.listeners.partitions.feeds import Feeds, Queue, index_after
-from trio_extreme.listeners.partitions.layouts import Layout, row_name
+from trio_extreme.listeners.partitions.layouts import Layout, Stored, row_name
 from trio_extreme.listeners.partitions.options import Options
-from trio_extreme.listeners.partitions.pool import Pool, is_deadlock
 from trio_extreme.listeners.partitions.rows import RowWatch
 from trio_extreme.listeners.retry_logging import Outage
 from trio_extreme.listeners.runner import DATABASE_DELAY
@@ -27,6 +29,8 @@ from trio_extreme.model.events import Event
 
 _IDLE_TIME = 1.0
 """Seconds without an event after which a partition moves its checkpoint past the events of the others."""
+
+_GATHERING_TIME = 0.5
 
 _EVENTS_AT_ONCE = 16
 """How many events are taken from the queue at a time, without `batch`."""
@@ -40,7 +44,9 @@ class PartitionRow(TransactionalCheckpoints[Any]):
     layout: Layout
     number: int
     watch: RowWatch
-    pool: Pool
+    pool: Borrower
+    #: The listener's own connection.
+    main: PostgresSession
 
     def __repr__(self) -> str:
         return repr(self.options.store)
@@ -58,11 +64,13 @@ class PartitionRow(TransactionalCheckpoints[Any]):
             raise CheckpointMoved.of(name, self)
         return stored.texts[self.number]
 
-    @asynccontextmanager
-    async def transaction(self, name: str, old: str | None, new: str) -> AsyncIterator[Any]:
+    def move(self, old: str | None, new: str) -> Move:
         prefix = self.layout.prefix
-        move = Move(f"{prefix}{old}", f"{prefix}{new}", row_name(name, self.number))
-        async with self.pool.borrow() as session, session.open_transaction(move) as db:
+        return Move(f"{prefix}{old}", f"{prefix}{new}", row_name(self.options.name, self.number))
+
+    @asynccontextmanager
+    async def transaction(self, name: str, old: str | None, new: str) -> AsyncIterator[Any]:  # noqa: ARG002 - its own
+        async with self.pool.borrow() as session, session.open_transaction(self.move(old, new)) as db:
             yield db
 
     def begin(self, name: str) -> AbstractAsyncContextManager[Any]:
@@ -75,7 +83,9 @@ class PartitionRow(TransactionalCheckpoints[Any]):
 class Worker:
     """Handles the events of one partition until its stop signal is set. Any thread may read its properties."""
 
-    def __init__(self, row: PartitionRow, feeds: Feeds, on_deadlock: Callable[[], None]) -> None:
+    def __init__(
+        self, row: PartitionRow, feeds: Feeds, on_deadlock: Callable[[], None], on_progress: Callable[[], None]
+    ) -> None:
         self.layout, self.number = row.layout, row.number
         self.stop_signal = StopSignal()
         self.progress = row.new_progress()
@@ -86,7 +96,12 @@ class Worker:
         self.leaving_since = inf
         self._feeds = feeds
         self._most = row.options.batch or _EVENTS_AT_ONCE
-        self._on_deadlock = on_deadlock
+        self._row, self._on_deadlock, self._on_progress = row, on_deadlock, on_progress
+        self._working = trio.CancelScope()
+        # When its row was moved last.
+        self._moved_at = 0.0
+        # While the replica moves its row, an event for the end of that.
+        self._passing: trio.Event | None = None
         self._queue: Queue | None = None
         # The events that were taken from the queue last.
         self._events: Sequence[Event] = ()
@@ -140,7 +155,7 @@ class Worker:
                     # After a rebuild, a failover or a commit that got no answer, the stored checkpoint counts.
                     continue
                 except DatabaseUnavailable as error:
-                    if is_deadlock(error):
+                    if code_of(error.__cause__ or error) == DEADLOCK:
                         self._on_deadlock()
                     else:
                         outage.note(error, is_new=progress.stored != stored)
@@ -157,26 +172,81 @@ class Worker:
             progress.warn_of_other_filter()
         self._is_offline = False
         try:
-            async with progress.watched(standby=True):
-                with self._feeds.open_queue(self.number, progress.checkpoint) as self._queue:
-                    await self._work(self._queue)
+            with (
+                trio.CancelScope() as self._working,
+                self._feeds.open_queue(self.number, progress.checkpoint) as self._queue,
+            ):
+                await self._work(self._queue)
+                return
+            raise CheckpointMoved.of(progress.name, self._row)
         finally:
             self._queue, self._events = None, ()
 
+    def check_row(self, rest: tuple[int, str] | None, stored: Stored) -> None:
+        """Start again if another has moved its row. `rest` is the value of `progress.rest` from before the load."""
+        if self._queue is not None and rest is not None and rest == self.progress.rest and self._passing is None:  # noqa: SIM102
+            if stored.layout != self.layout or stored.texts[self.number] != rest[1]:
+                self._working.cancel()
+
     async def _work(self, queue: Queue) -> None:
+        self._moved_at = trio.current_time()
         while not self.stop_signal.is_set:
+            if self._passing is not None:
+                await self._passing.wait()
+                continue
+            if self._row.options.batch and 0 < queue.count < self._most:
+                await self._gather(queue)
             self._events = self._feeds.take(queue, self._most)
             if self._events:
                 await self._delivery.deliver(self._events)
+                self._moved_at = trio.current_time()
+                self._on_progress()
                 continue
-            with self.stop_signal.waiting(trio.current_time() + _IDLE_TIME) as scope:
+            with self.stop_signal.waiting():
                 await queue.arrival.park()
-            if scope.cancelled_caught:
-                await self._pass_foreign_events(queue)
-
-    async def _pass_foreign_events(self, queue: Queue) -> None:
-        limit = self._feeds.limit
-        checkpoint = queue.received if limit is None else min(queue.received, limit)
-        if not queue.count and checkpoint > self.progress.checkpoint:
-            self.progress.advance(checkpoint, 0)
+        while self._passing is not None:
+            await self._passing.wait()
         await self.progress.store()
+        # The next owner then has less to read.
+        await pass_foreign_events([self], self._row.main, idle_time=0)
+
+    async def _gather(self, queue: Queue) -> None:
+        """Wait a moment for a full batch. A page of stored events has only a few for each partition."""
+        with self.stop_signal.waiting(trio.current_time() + _GATHERING_TIME):
+            while queue.count < self._most and self._feeds.is_filling(queue):
+                await queue.arrival.park()
+
+    def _next_without_event(self, idle_time: float) -> Any:
+        """Return the checkpoint to which it can move because no event before it is its own, or None."""
+        queue, limit = self._queue, self._feeds.limit
+        if queue is None or queue.count or self._left() or self._passing is not None:
+            return None
+        if self.progress.stored != self.progress.checkpoint or trio.current_time() < self._moved_at + idle_time:
+            return None
+        checkpoint = queue.received if limit is None else min(queue.received, limit)
+        return checkpoint if checkpoint > self.progress.checkpoint else None
+
+
+# ruff: noqa: SLF001 - the function below is a part of `Worker`, for several of them at once
+
+
+async def pass_foreign_events(workers: Iterable[Worker], main: PostgresSession, idle_time: float | None = None) -> None:
+    """Move the rows of idle partitions past the events of the others, in one statement on the listener's connection."""
+    idle_time = _IDLE_TIME if idle_time is None else idle_time
+    targets = {worker: found for worker in workers if (found := worker._next_without_event(idle_time)) is not None}
+    if not targets:
+        return
+    moves = {worker: worker._row.move(*worker.progress.texts_to(target)) for worker, target in targets.items()}
+    done = trio.Event()
+    try:
+        # An event that arrives meanwhile has to wait, or its transaction would move the row from the previous text.
+        for worker in targets:
+            worker._passing = done
+        moved = await main.swap_unlocked(list(moves.values()))
+        for worker, target in targets.items():
+            if moves[worker].name in moved:
+                worker.progress.note_stored(target)
+    finally:
+        for worker in targets:
+            worker._passing, worker._moved_at = None, trio.current_time()
+        done.set()

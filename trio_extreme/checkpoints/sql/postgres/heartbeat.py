@@ -38,13 +38,14 @@ class Heartbeat:
         self._connection = connection
         self._database = connection.database
         self._interval = connection.database.timeout / _HEARTBEATS_PER_TIMEOUT
+        self._checked_at = monotonic()
 
     async def shares_its_session(self) -> bool:
         """Return whether a pool moves this connection between the server's sessions, or gives ours to another client.
 
         A pool does not tell its mode. This only reads, so it leaves nothing in the sessions.
         """
-        self._connection.pid = await self._ask_for_pid()
+        self._connection.pid = await self.ask_for_pid()
         if not self._connection.is_pooled:
             return False
         other = None
@@ -57,7 +58,7 @@ class Heartbeat:
                 ]:
                     return True
                 # Twice, or a pool that takes turns with two sessions would give each client the same one every time.
-                if {await self._ask_for_pid() for _ in range(2)} != {self._connection.pid}:
+                if {await self.ask_for_pid() for _ in range(2)} != {self._connection.pid}:
                     return True
             return False
         finally:
@@ -72,10 +73,19 @@ class Heartbeat:
             # The beginning of a transaction is as good as a heartbeat.
             while (left := connection.begun_at + self._interval - monotonic()) > 0:  # noqa: ASYNC110 - a timer
                 await trio.sleep(left)
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._cut_if_server_is_gone)
-                await self._send()
-                nursery.cancel_scope.cancel()
+            await self.check()
+
+    @property
+    def is_due(self) -> bool:
+        return monotonic() >= max(self._connection.begun_at, self._checked_at) + self._interval
+
+    async def check(self) -> None:
+        """Send one heartbeat, and cut the connection if the server is gone."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._cut_if_server_is_gone)
+            await self._send()
+            nursery.cancel_scope.cancel()
+        self._checked_at = monotonic()
 
     async def cut_if_loop_stalls(self) -> None:
         """Give up the locks if asyncio's loop, which runs the handlers, is stuck while Trio's thread goes on."""
@@ -89,7 +99,7 @@ class Heartbeat:
                     "session; move blocking calls to a thread, or raise the store's timeout"
                 )
 
-    async def _ask_for_pid(self) -> int:
+    async def ask_for_pid(self) -> int:
         async with self._connection.lock:
             ((pid,),) = await self._connection.run(self._connection.fetch, _pid_query())
         return int(pid)

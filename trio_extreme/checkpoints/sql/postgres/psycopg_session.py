@@ -211,8 +211,16 @@ class PsycopgSession(PostgresSession):
         rest: Any = _resumed(steps, wanted)
         return Job(partial(self.connection.driver.wait, rest))
 
-    def _run_setup(self) -> None:
-        self.connection.driver.execute(self._store._setup, prepare=False)  # noqa: SLF001 - the store's own session
+    @property
+    def _setup(self) -> str:
+        setup = self._store._setup  # noqa: SLF001 - the store's own session
+        # psycopg also takes bytes and composed SQL.
+        return (
+            setup if isinstance(setup, str) else setup.decode() if isinstance(setup, bytes) else str(setup.as_string())
+        )
+
+    def _run_setup(self, sql: Any) -> None:
+        self.connection.driver.execute(sql, prepare=False)
 
 
 def _resumed(steps: Steps, wanted: int) -> Steps:

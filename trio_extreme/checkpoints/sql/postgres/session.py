@@ -7,19 +7,17 @@ from __future__ import annotations
 
 import json
 import logging
-from collections import defaultdict
 from collections.abc import AsyncIterator, Iterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
 from enum import Enum, auto
+from functools import partial
 from typing import Any
 
 import trio
 
 from trio_extreme.checkpoints.drivers.base import Connection
-from trio_extreme.checkpoints.drivers.callers import until_loop_runs
 from trio_extreme.checkpoints.sql.driver_session import DriverSession
 from trio_extreme.checkpoints.sql.errors import (
-    NO_PRIVILEGE,
     NO_TABLE,
     Cause,
     classify,
@@ -27,8 +25,18 @@ from trio_extreme.checkpoints.sql.errors import (
 )
 from trio_extreme.checkpoints.sql.postgres import tables
 from trio_extreme.checkpoints.sql.postgres.heartbeat import Heartbeat
+from trio_extreme.checkpoints.sql.postgres.locks import OF_HOLDERS, AdvisoryLocks
+from trio_extreme.checkpoints.sql.postgres.setup import needed_again
 from trio_extreme.checkpoints.sql.session import Move
-from trio_extreme.checkpoints.sql.statements import POSTGRES_CHECK_AND_LOAD, POSTGRES_LOAD_MANY, POSTGRES_OVERWRITE_MANY
+from trio_extreme.checkpoints.sql.statements import (
+    POSTGRES_CHECK_AND_LOAD,
+    POSTGRES_DIGEST_MANY,
+    POSTGRES_LOAD_MANY,
+    POSTGRES_MARK,
+    POSTGRES_OVERWRITE_MANY,
+    POSTGRES_SERIALIZABLE,
+    POSTGRES_SWAP_UNLOCKED,
+)
 from trio_extreme.checkpoints.transactional import StalePlan
 from trio_extreme.errors import CheckpointError
 from trio_extreme.net.nursery import open_plain_nursery
@@ -40,23 +48,8 @@ _SET_TIMEOUTS = """
     FROM unnest(ARRAY['idle_session_timeout', 'idle_in_transaction_session_timeout', 'tcp_user_timeout']) AS name
 """
 
-# No timeout of the server runs while it waits for the rest of a pipeline or a COPY, or for a result to be read.
-_WAITING_FOR_HOLDER = """
-    SELECT pid, state_change, bytes_processed
-    FROM pg_locks AS lock JOIN pg_stat_activity USING (pid) LEFT JOIN pg_stat_progress_copy USING (pid, datname)
-    WHERE locktype = 'advisory' AND granted AND objsubid = 1
-        AND (CAST(classid AS bigint) << 32 | CAST(objid AS bigint)) = %s
-        AND datname = current_database() AND wait_event_type = 'Client'
-    ORDER BY state_change LIMIT 1
-"""
-
-_HOLDERS = """
-    SELECT CAST(classid AS bigint) << 32 | CAST(objid AS bigint), pid FROM pg_locks
-    WHERE locktype = 'advisory' AND granted AND objsubid = 1
-        AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
-"""
-
 _INVALID_VALUE = "22023"
+_NO_KEY = "42P10"
 _OF_SCHEMA = ("3F", "42")
 """The classes of errors that a missing schema, table, key or grant causes."""
 
@@ -71,7 +64,7 @@ class _Plans(Enum):
 
 
 class PostgresSession(DriverSession):
-    """A connection with any number of advisory locks, and one transaction at a time."""
+    """A connection with one transaction at a time: a listener's own, which has its locks, or one of a pool."""
 
     _table: tables.Table
 
@@ -79,19 +72,19 @@ class PostgresSession(DriverSession):
         self, name: str, store: object, connection: Connection, memory: tables.Memory, *, is_concurrent: bool
     ) -> None:
         super().__init__(name, store, connection, memory, is_concurrent=is_concurrent)
-        self._heartbeat = Heartbeat(connection)
+        self.heartbeat = Heartbeat(connection)
         self._plans = _Plans.NONE
-        # For each lock, the server's last report on its holder, and since when that report has not changed.
-        self._holders: dict[int, tuple[object, float]] = {}
+        self.locks = AdvisoryLocks(self)
+        self._marks: tuple[int, ...] = ()
 
     @asynccontextmanager
     async def prepared(self, schema: str | None) -> AsyncIterator[None]:
         async with open_plain_nursery() as nursery:
-            nursery.start_soon(self._heartbeat.keep_alive)
-            nursery.start_soon(self._heartbeat.cut_if_loop_stalls)
+            nursery.start_soon(self.heartbeat.keep_alive)
+            nursery.start_soon(self.heartbeat.cut_if_loop_stalls)
             try:
                 # Before anything is set or locked, which other clients of the pool would inherit.
-                if await self._heartbeat.shares_its_session():
+                if await self.heartbeat.shares_its_session():
                     raise self.connection.database.wrong_pool()
                 await self._prepare_driver()
             except CheckpointError:
@@ -120,34 +113,53 @@ class PostgresSession(DriverSession):
         """Return the number of the advisory lock for a name. Each schema has its own table, and so its own locks."""
         return tables.lock_key(f"{self._table.lock_id} {name}")
 
-    async def try_lock(self, name: str | None = None, *, shared: bool = False) -> bool:
-        """Take the lock of a name, by default the session's own, if it is free. End the session of a frozen holder."""
-        await until_loop_runs()
-        key, suffix = self.key_of(name or self.name), "_shared" if shared else ""
-        if await self.query(f"SELECT pg_try_advisory_lock{suffix}(CAST(%s AS bigint))", key) == [(True,)]:
-            return True
-        rows, now = await self.query(_WAITING_FOR_HOLDER, key), trio.current_time()
-        before, since = self._holders.get(key, (None, now))
-        if not rows or rows != before:
-            self._holders[key] = rows, now
-        elif now - since > self.connection.database.timeout:
-            await self.terminate(rows[0][0])
-        return False
+    async def try_lock(self) -> bool:
+        return await self.locks.try_take(self.key_of(self.name))
 
-    async def unlock(self, name: str | None = None, *, shared: bool = False) -> None:
-        suffix = "_shared" if shared else ""
-        await self.query(f"SELECT pg_advisory_unlock{suffix}(CAST(%s AS bigint))", self.key_of(name or self.name))
+    async def open_further(self) -> PostgresSession:
+        """Return a new connection for the pool. The caller has to close it, and to send its heartbeats."""
+        connection = await self.connection.database.connect()
+        try:
+            session = type(self)(self.name, self._store, connection, self._memory, is_concurrent=True)
+            session.work_for(self, ())
+            await session._prepare_further(self._schema)  # noqa: SLF001 - the same class
+        except BaseException:
+            await connection.close()  # noqa: ASYNC102 - it is shielded
+            raise
+        return session
 
-    async def lock_holders(self) -> defaultdict[int, set[int]]:
-        """Return the process ids of the sessions that hold each advisory lock, by the lock's key."""
-        holders = defaultdict[int, set[int]](set)
-        for key, pid in await self.query(_HOLDERS):
-            holders[key].add(pid)
-        return holders
+    def work_for(self, main: PostgresSession, marks: tuple[int, ...]) -> None:
+        """Run the next transaction for the listener of another session. It takes these shared locks."""
+        self.name, self.table, self.statements, self._marks = main.name, main.table, main.statements, marks
+        self._table, self._memory, self._first_statement = main._table, main._memory, main._first_statement
 
-    async def terminate(self, pid: int) -> None:
-        """End another session, unless it belongs to another role."""
-        await self.run_own(self._try, f"SELECT pg_terminate_backend({pid})", NO_PRIVILEGE)
+    async def _prepare_further(self, schema: str | None) -> None:
+        try:
+            self.connection.pid = await self.heartbeat.ask_for_pid()
+            await self._prepare_driver()
+        except CheckpointError:
+            raise
+        except self.driver_error as error:
+            raise self._explain(error) from error
+        sql = needed_again(self._setup)
+        await self.run_own(self._set_timeouts)
+        await self.run_own(
+            tables.prepare_further, self.connection, self._table, schema, partial(self._run_setup, sql) if sql else None
+        )
+
+    async def digest(self, prefix: str) -> object:
+        """Return a value that changes with the result of `load_many`, and with the locks of this name's holders."""
+        key, locks = (
+            self.key_of(self.name),
+            OF_HOLDERS.format("md5(string_agg(concat(key, ' ', pid), ' ' ORDER BY key, pid))"),
+        )
+        return await self.query(
+            f"SELECT ({self._format(POSTGRES_DIGEST_MANY)}), ({locks})", self.name, prefix, key, key
+        )
+
+    async def swap_unlocked(self, moves: list[Move]) -> set[str]:
+        """Move checkpoints outside any transaction, without waiting for a row. Return the names that have moved."""
+        return await self.run_own(self._swap_unlocked, json.dumps([move._asdict() for move in moves]))
 
     async def load_many(self, prefix: str, *, locks: bool = False) -> dict[str, str]:
         """Return the session's own checkpoint, and those whose names have this prefix."""
@@ -185,8 +197,12 @@ class PostgresSession(DriverSession):
     async def _prepare_driver(self) -> None:
         await trio.lowlevel.checkpoint_if_cancelled()
 
-    def _run_setup(self) -> None:
-        """Run the user's `setup`, if the store has one."""
+    @property
+    def _setup(self) -> str:
+        return ""
+
+    def _run_setup(self, sql: str) -> None:
+        """Run the user's `setup`, or a part of it, if the store has one."""
 
     # --- who is to blame
 
@@ -205,23 +221,32 @@ class PostgresSession(DriverSession):
 
     # --- these block
 
-    def _prepare_in(self, schema: str | None) -> None:
-        memory = self._memory
+    def _set_timeouts(self) -> None:
         self.connection.execute(_SET_TIMEOUTS, str(round(self.connection.database.timeout * 1000)))
         # Without it, the lock of a killed process lasts as long as its statement. Servers on Windows lack it.
-        self._try("SET client_connection_check_interval = 500", _INVALID_VALUE)
-        self._table = tables.prepare_tables(self.connection, self.name, schema, self._run_setup, memory)
+        self._try(_INVALID_VALUE, "SET client_connection_check_interval = 500")
+
+    def _swap_unlocked(self, moves: str) -> set[str]:
+        is_usual = self._isolation == "read committed"
+        with self._needing_table(), nullcontext() if is_usual else tables.read_committed(self.connection):
+            return {name for (name,) in self.connection.fetch(self._format(POSTGRES_SWAP_UNLOCKED), moves)}
+
+    def _prepare_in(self, schema: str | None) -> None:
+        memory, self._schema = self._memory, schema
+        self._set_timeouts()
+        self._table = tables.prepare_tables(
+            self.connection, self.name, schema, partial(self._run_setup, self._setup), memory
+        )
+        self._isolation = tables.isolation_level(self.connection)
+        if self._isolation != "read committed":
+            # A rebuild would fail after waiting for a row, or not see what was committed meanwhile.
+            self._first_statement = tables.READ_COMMITTED
+        if self._isolation == "serializable":
+            self.statements = POSTGRES_SERIALIZABLE
         self.table = tables.table_in(self._table.schema)
         memory.has_row = memory.has_row and memory.is_interrupted
         memory.table, memory.is_interrupted = self._table, False
         self._load()
-
-    def _try(self, sql: str, harmless_code: str) -> None:
-        try:
-            self.connection.execute(sql)
-        except self.driver_error as error:
-            if code_of(error) != harmless_code:
-                raise
 
     def _format(self, sql: str) -> str:
         return sql.format(table=self.table, id=self._table.id)
@@ -232,7 +257,7 @@ class PostgresSession(DriverSession):
         try:
             yield
         except self.driver_error as error:
-            if code_of(error) == NO_TABLE:
+            if code_of(error) in (NO_TABLE, _NO_KEY):
                 raise tables.replaced(self.connection, self._table) from error
             raise
 
@@ -252,9 +277,12 @@ class PostgresSession(DriverSession):
         with self._needing_table():
             return self._execute(*self._statement_of(move)).changed == 1
 
-    def _statement_of(self, move: Move) -> tuple[str, *tuple[str, ...]]:
+    def _statement_of(self, move: Move) -> tuple[str, *tuple[object, ...]]:
         statement = super()._statement_of(move)
-        return (*statement, self.table.replace("%%", "%")) if move.old is None else statement
+        if move.old is None:
+            return (*statement, self.table.replace("%%", "%"))
+        parameters = *statement[1:], *self._marks
+        return statement[0] + POSTGRES_MARK * len(self._marks), *parameters
 
     def _replace(self, name: str, checkpoint: str) -> str | None:
         return super()._replace(name, checkpoint) or None

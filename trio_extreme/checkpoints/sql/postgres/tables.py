@@ -20,6 +20,7 @@ from typing import NamedTuple
 from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.drivers.base import Connection
 from trio_extreme.checkpoints.sql.errors import NO_TABLE, code_of, first_line
+from trio_extreme.checkpoints.sql.postgres.setup import SetupBlocked
 from trio_extreme.checkpoints.sql.statements import POSTGRES, TABLE_NAME
 from trio_extreme.errors import CheckpointError, InvalidArgument
 
@@ -33,8 +34,14 @@ _PUT_ON_PATH = """
     FROM current_setting('search_path') AS path, CAST(%s AS text) AS schema
     WHERE schema <> ALL (CAST(current_schemas(false) AS text[]))
 """
+_LOCK_SETUP = "SELECT 1 FROM pg_advisory_xact_lock(CAST(%s AS bigint))"
 _RESTORES = "SELECT pid FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'pg_restore'"
 _PATH_ENTRY = re.compile(r'"((?:[^"]|"")*)"|([^,\s]+)')
+
+READ_COMMITTED = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
+
+_SETUP_LOCK_TIMEOUT = 100
+"""Milliseconds for which the `setup` of a further connection may hold up the writers that queue behind it."""
 
 _MISTAKES = ("20", "21", "26", "34", "3D", "3F", "42", "44", "P0")
 """The classes of errors that a wrong `setup` causes."""
@@ -81,12 +88,10 @@ def prepare_tables(
     connection: Connection, name: str, schema: str | None, setup: Callable[[], None], memory: Memory
 ) -> Table:
     """Create what is missing and run `setup`, in one transaction. Raises `DatabaseUnavailable` during a restore."""
-    with _transaction(connection):
-        # A stricter level, which an engine may have, would hide a table that was created while this waits for the lock.
-        if connection.fetch("SHOW transaction_isolation") != [("read committed",)]:
-            connection.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
+    # A stricter level would hide a table that was created while this waits for the lock.
+    with read_committed(connection):
         # `IF NOT EXISTS` fails if another session creates the same at that moment.
-        connection.execute(f"SELECT 1 FROM pg_advisory_xact_lock({lock_key('setup')})")  # noqa: S608 - a number
+        connection.execute(_LOCK_SETUP, lock_key("setup"))
         if memory.is_interrupted and memory.table is not None:
             _check_successor(connection, name, memory.table, had_row=memory.has_row)
         if schema is not None:
@@ -104,6 +109,44 @@ def prepare_tables(
         # Earlier releases stored the checkpoint along the search path that `setup` had left in the session.
         table = other
     return table._replace(lock_id=first.id, current_schema=current)
+
+
+def prepare_further(connection: Connection, table: Table, schema: str | None, setup: Callable[[], None] | None) -> None:
+    """Prepare a connection of the pool. It creates no table, because a restore may have dropped it."""
+    if schema is not None:
+        connection.execute(_PUT_ON_PATH, schema)
+    if setup is None:
+        return
+    try:
+        with read_committed(connection):
+            connection.execute(f"SET LOCAL lock_timeout = {_SETUP_LOCK_TIMEOUT}")
+            connection.execute(_LOCK_SETUP, lock_key("setup"))
+            check_table(connection, table)
+            with _blaming_setup():
+                setup()
+    except connection.errors as error:
+        if code_of(error) != "55P03":
+            raise
+        raise SetupBlocked(
+            f"setup waits for a lock in {connection.database.title}. It runs on each new connection, unless it has "
+            "only statements such as CREATE … IF NOT EXISTS and SET: move the others to a migration"
+        ) from error
+
+
+def isolation_level(connection: Connection) -> str:
+    """Return the level that the handlers' transactions have."""
+    with _transaction(connection):
+        ((level,),) = connection.fetch("SHOW transaction_isolation")
+    return str(level)
+
+
+@contextmanager
+def read_committed(connection: Connection) -> Iterator[None]:
+    """Open a transaction at that level, whichever the engine or the role has."""
+    with _transaction(connection):
+        if connection.fetch("SHOW transaction_isolation") != [("read committed",)]:
+            connection.execute(READ_COMMITTED)
+        yield
 
 
 def check_table(connection: Connection, table: Table) -> None:

@@ -1,0 +1,74 @@
+"""PostgreSQL's advisory locks: taking them, seeing who holds them, and ending the session of a frozen holder."""
+
+from __future__ import annotations
+
+from time import monotonic
+from typing import Any
+
+import trio
+
+from trio_extreme.checkpoints.drivers.callers import until_loop_runs
+from trio_extreme.checkpoints.sql.driver_session import DriverSession
+from trio_extreme.checkpoints.sql.errors import NO_PRIVILEGE
+
+_KEY = "(CAST(classid AS bigint) << 32 | CAST(objid AS bigint))"
+_GRANTED = """
+    locktype = 'advisory' AND granted AND objsubid = 1
+    AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+"""
+
+# No timeout of the server runs while it waits for the rest of a pipeline or a COPY, or for a result to be read. So a
+# failed attempt returns the holder that the server has waited for longest.
+_TRY = f"""
+    SELECT CASE WHEN pg_try_advisory_lock{{}}(CAST(%s AS bigint)) THEN 'taken' ELSE (
+        SELECT concat_ws(' ', pid, state_change, bytes_processed)
+        FROM pg_locks JOIN pg_stat_activity USING (pid) LEFT JOIN pg_stat_progress_copy USING (pid, datname)
+        WHERE {_GRANTED} AND {_KEY} = %s AND wait_event_type = 'Client' ORDER BY state_change LIMIT 1
+    ) END
+"""  # noqa: S608 - constants
+
+OF_HOLDERS = f"""
+    WITH held AS (SELECT {_KEY} AS key, pid, virtualtransaction FROM pg_locks WHERE {_GRANTED})
+    SELECT {{}} FROM held WHERE pid IN (SELECT pid FROM held WHERE key IN (CAST(%s AS bigint), CAST(%s AS bigint)))
+"""  # noqa: S608 - constants
+"""Selects from all locks of the sessions that hold one of two."""
+
+_TERMINATE = "SELECT pg_terminate_backend(CAST(%s AS integer))"
+_IF_STILL_IN = " WHERE EXISTS (SELECT FROM pg_locks WHERE virtualtransaction = %s)"
+
+
+class AdvisoryLocks:
+    """The locks of one session, by their keys."""
+
+    def __init__(self, session: DriverSession) -> None:
+        self._session = session
+        # For each lock, the server's last report on its holder, and since when that report has not changed.
+        self._reports: dict[int, tuple[object, float]] = {}
+
+    async def try_take(self, key: int, *, shared: bool = False) -> bool:
+        """Take a lock if it is free. End the session of a holder that is frozen."""
+        await until_loop_runs()
+        connection = self._session.connection
+        ((report,),) = await self._session.query(_TRY.format("_shared" * shared), key, key)
+        # It is as good as a heartbeat.
+        connection.begun_at = monotonic()
+        if report == "taken":
+            return True
+        now = trio.current_time()
+        before, since = self._reports.get(key, (None, now))
+        if report is None or report != before:
+            self._reports[key] = report, now
+        elif now - since > connection.database.timeout:
+            await self._session.try_statement(NO_PRIVILEGE, _TERMINATE, int(report.split()[0]))
+        return False
+
+    async def release(self, key: int, *, shared: bool = False) -> None:
+        await self._session.query(f"SELECT pg_advisory_unlock{'_shared' * shared}(CAST(%s AS bigint))", key)
+
+    async def of_holders(self, one: int, other: int) -> list[tuple[Any, ...]]:
+        """Return the key, the process id and the transaction of each lock whose session holds one of these two."""
+        return await self._session.query(OF_HOLDERS.format("key, pid, virtualtransaction"), one, other)
+
+    async def terminate(self, pid: int, transaction: str) -> None:
+        """End another session if it is still in this transaction, unless it belongs to another role."""
+        await self._session.try_statement(NO_PRIVILEGE, _TERMINATE + _IF_STILL_IN, pid, transaction)
