@@ -31,22 +31,28 @@ _KEYS = 1000
 _DELAY = 0.001
 _SETUP = "CREATE TABLE IF NOT EXISTS counts (key INTEGER PRIMARY KEY, many INTEGER)"
 _COUNT = "INSERT INTO counts VALUES (%s, 1) ON CONFLICT (key) DO UPDATE SET many = counts.many + 1"
+_COUNT_ALL = """
+    INSERT INTO counts SELECT key, count(*) FROM unnest(CAST(%s AS integer[])) AS key GROUP BY key
+    ON CONFLICT (key) DO UPDATE SET many = counts.many + excluded.many
+"""
 
 
 class Case(NamedTuple):
-    """A kind of work, and the events of a round without partitions. With them, it has ten times as many."""
+    """A kind of work, and the events of a round without partitions. With them, it has `factor` times as many."""
 
     title: str
     seconds: float
     batch: int | None
     is_far: bool
     events: int
+    factor: int = 10
 
 
 CASES = [
     Case("the handler waits 5 ms", 0.005, None, is_far=False, events=500),
     Case("the handler waits 5 ms, `batch=500`", 0.005, 500, is_far=False, events=1000),
     Case("the database is 1 ms away, `batch=500`", 0, 500, is_far=True, events=3000),
+    Case("one statement for each list, `batch=500`", 0, 500, is_far=False, events=100_000, factor=1),
 ]
 
 
@@ -57,13 +63,23 @@ def _key(event: Event) -> int:
 async def _time(dsn: str, port: int, case: Case, events: int, partitions: int | None) -> float:
     handlers, arrived, go, calls, is_done = Handlers(), [], trio.Event(), count(1), trio.Event()
 
+    async def wait_for_others() -> None:
+        arrived.append(time.perf_counter())
+        if len(arrived) == (partitions or 1):
+            go.set()
+        await go.wait()
+
+    async def handle_list(batch: list[Event], db: PostgresTransaction) -> None:
+        if not go.is_set():
+            await wait_for_others()
+        await db.execute(_COUNT_ALL, [[event.json()["number"] % _KEYS for event in batch]])
+        # `reached` waits for the rest.
+        is_done.set()
+
     @handlers.otherwise
     async def handle(event: Event, db: PostgresTransaction) -> None:
         if not go.is_set():
-            arrived.append(time.perf_counter())
-            if len(arrived) == (partitions or 1):
-                go.set()
-            await go.wait()
+            await wait_for_others()
         if case.seconds:
             await trio.sleep(case.seconds)
         await db.execute(_COUNT, [event.json()["number"] % _KEYS])
@@ -73,7 +89,13 @@ async def _time(dsn: str, port: int, case: Case, events: int, partitions: int | 
     store, key = PostgresCheckpoints(dsn, setup=_SETUP), _key if partitions else None
     async with open_connection(settings(port)) as conn, trio.open_nursery() as nursery:
         listener = Listener(
-            conn, STORED_STREAM, handlers, checkpoints=store, batch=case.batch, partitions=partitions, key=key
+            conn,
+            STORED_STREAM,
+            handle_list if case.factor == 1 else handlers,
+            checkpoints=store,
+            batch=case.batch,
+            partitions=partitions,
+            key=key,
         )
         await nursery.start(listener.run)
         await is_done.wait()
@@ -84,7 +106,7 @@ async def _time(dsn: str, port: int, case: Case, events: int, partitions: int | 
 
 
 def _rate(dsn: str, far_dsn: str, case: Case, partitions: int | None) -> float:
-    events = case.events * (10 if partitions else 1)
+    events = case.events * (case.factor if partitions else 1)
     with running_peer(events, EVENT_SIZE) as port:
         rate = events / trio.run(_time, far_dsn if case.is_far else dsn, port, case, events, partitions)
     with psycopg.connect(dsn) as connection:

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Any
 
 import psycopg
 import pytest
@@ -25,7 +26,7 @@ TIMEOUT = 60
 AS_USER = {"user": 65534, "group": 65534, "extra_groups": []} if not WINDOWS and os.geteuid() == 0 else {}
 
 
-def free_port():
+def free_port() -> int:
     with socket.create_server(("127.0.0.1", 0)) as free:
         return free.getsockname()[1]
 
@@ -185,7 +186,7 @@ def answers(dsn):
     return False
 
 
-def query(dsn, sql, parameters=None):
+def query(dsn: str, sql: Any, parameters: Any = None) -> Any:
     """Run a statement on a connection of its own. Return its rows, if it has any."""
     with psycopg.connect(dsn, autocommit=True) as connection:
         cursor = connection.execute(sql, parameters)

@@ -57,8 +57,8 @@ class ListenerStatus:
 
     - `place`: the checkpoint of the last event that was handled, or None
     - `end`: the checkpoint of the last event there is. For the log it is known only if nothing is left to handle
-    - `lag_events`: the number of events that are left. In the log they have to be counted, so it can be too low, and is
-      None while the listener is catching up at speed
+    - `lag_events`: the number of events that are left. In the log they are counted only while the status is read, so it
+      can be too low. It is None while the listener is catching up at speed
     - `lag_seconds`: the age of the oldest event that is left, or 0 if there is none
     - `last_error`: the last exception that the handler raised, or the last `DatabaseUnavailable`
     - `handled`, `errors`: the events handled, and the calls of the handler that failed, since the listener was created

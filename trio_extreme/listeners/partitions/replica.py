@@ -31,7 +31,8 @@ from trio_extreme.net.nursery import open_first_error_nursery
 
 logger = logging.getLogger("trio_extreme.listeners")
 
-_INTERVAL = 0.25
+_INTERVAL, _SETTLED_FACTOR = 0.25, 3
+"""Seconds between two steps, and how much longer that is while the replica has its share."""
 
 _LEAVING_TIME = 2.0
 """Seconds after which a partition that is still in its transaction stays, and another is released instead."""
@@ -139,7 +140,7 @@ class Replica:
                     else:
                         settled = await self._step()
                 await pass_foreign_events(self.view.workers.values(), self._session)
-            with trio.move_on_after(_INTERVAL if settled is None else 2 * _INTERVAL):
+            with trio.move_on_after(_INTERVAL if settled is None else _SETTLED_FACTOR * _INTERVAL):
                 await self._control.changed.wait()
 
     async def _step(self) -> tuple[Layout, Census] | None:

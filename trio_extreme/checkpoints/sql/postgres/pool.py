@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass, field
 from math import inf
 
@@ -39,7 +39,7 @@ _LONGEST_IDLE = 5.0
 class _Registry:
     #: By the `id` of their store and by their loop, to which the connections of an async driver belong.
     pools: dict[tuple[int, object], Pool] = field(default_factory=dict)
-    #: The listeners' own connections that are being prepared, and since when.
+    #: The indispensable connections that are being prepared, and since when.
     logins: dict[Connection, float] = field(default_factory=dict)
 
 
@@ -294,7 +294,10 @@ class Borrower:
     async def _open(self) -> None:
         pool = self._pool
         try:
-            session = await self._main.open_further()
+            connection = await pool.database.connect()
+            # Others make room only for a pool that has nothing to work with.
+            with nullcontext() if pool.size else logging_in(connection):
+                session = await self._main.adopt(connection)
         except Exception as error:  # noqa: BLE001 - a borrower raises it
             self.is_opening = False
             if not isinstance(error, DatabaseUnavailable) or not pool.size:

@@ -116,9 +116,8 @@ class PostgresSession(DriverSession):
     async def try_lock(self) -> bool:
         return await self.locks.try_take(self.key_of(self.name))
 
-    async def open_further(self) -> PostgresSession:
-        """Return a new connection for the pool. The caller has to close it, and to send its heartbeats."""
-        connection = await self.connection.database.connect()
+    async def adopt(self, connection: Connection) -> PostgresSession:
+        """Prepare a new connection for the pool, or close it. The pool has to send its heartbeats."""
         try:
             session = type(self)(self.name, self._store, connection, self._memory, is_concurrent=True)
             session.work_for(self, ())

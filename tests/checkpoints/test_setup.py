@@ -1,0 +1,43 @@
+"""Which part of `setup` runs again on the connections of the pool."""
+
+import pytest
+
+from trio_extreme.checkpoints.sql.postgres.setup import needed_again
+
+TABLE = "CREATE TABLE IF NOT EXISTS seen (note TEXT DEFAULT 'a; SET b', \"odd;name\" INTEGER)"
+INDEX = "create unique index if not exists by_note on seen (note)"
+FUNCTION = (
+    "CREATE OR REPLACE FUNCTION f() RETURNS void AS $f$ BEGIN SET a.b = 1; DROP TABLE x; END $f$ LANGUAGE plpgsql"
+)
+TEMPORARY = "CREATE TEMP TABLE IF NOT EXISTS Scratch (n INTEGER)"
+
+
+@pytest.mark.parametrize(
+    ("setup", "needed"),
+    [
+        ("", ""),
+        (f"{TABLE}; -- it's; SET\n{INDEX}; /* ; DROP */ {FUNCTION};", ""),
+        (r"ALTER TABLE seen ADD COLUMN IF NOT EXISTS a TEXT DEFAULT E'\'; DROP'; GRANT SELECT ON seen TO shop", ""),
+        (f"{TABLE}; SET search_path = blue; {INDEX}", "SET search_path = blue"),
+        (
+            f"{TEMPORARY}; {INDEX}; CREATE INDEX IF NOT EXISTS i ON scratch (n)",
+            f"{TEMPORARY};\nCREATE INDEX IF NOT EXISTS i ON scratch (n)",
+        ),
+    ],
+)
+def test_permanent_statements_are_left_out(setup, needed):
+    assert needed_again(setup) == needed
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        "DROP TABLE IF EXISTS seen",
+        "DO $$ BEGIN PERFORM 1; END $$",
+        "CREATE TABLE IF NOT EXISTS pg_temp.scratch (n INTEGER)",
+        "INSERT INTO seen VALUES ('a')",
+        "/* /* */ */ SELECT 1",
+    ],
+)
+def test_everything_runs_again_if_any_statement_is_not_plainly_safe(other):
+    assert needed_again(setup := f"{other}; {TABLE}; {INDEX}") == setup
