@@ -27,6 +27,7 @@ from benchmarks.memory import peak_memory
 from benchmarks.peer import EVENT_SIZE, STORED_STREAM, running_peer
 from tests.support.postgres import running_postgres
 from trio_extreme import (
+    DeadLetter,
     Event,
     Handlers,
     Listener,
@@ -69,6 +70,7 @@ class Way(NamedTuple):
     batch: int | None
     uses_executemany: bool
     events: int
+    on_error: DeadLetter | None = None
 
 
 ALONE = Way("`Handlers`", None, uses_executemany=False, events=1_000)
@@ -81,7 +83,16 @@ async def _listen(dsn: str, port: int, way: Way, marks: list[int], note: Callabl
     async with open_connection(settings(port)) as conn, trio.open_nursery() as nursery:
         store = PostgresCheckpoints(dsn, setup=_SETUP)
         handle = _count_all if way.uses_executemany else _handlers
-        listener = Listener(conn, STORED_STREAM, handle, checkpoints=store, batch=way.batch, standby=True, paused=True)
+        listener = Listener(
+            conn,
+            STORED_STREAM,
+            handle,
+            checkpoints=store,
+            batch=way.batch,
+            on_error=way.on_error,
+            standby=True,
+            paused=True,
+        )
         await nursery.start(listener.run)
         note()
         listener.resume()
@@ -154,6 +165,20 @@ def compare(dsn: str, ways: Sequence[Way], rounds: int) -> list[str]:
     return rows
 
 
+def compare_dead_letters(dsn: str, ways: Sequence[Way], rounds: int) -> list[str]:
+    """Return a row for each way: its rate with an empty dead-letter queue, as a ratio to that without the policy."""
+    rows = []
+    for way in ways:
+        rates: dict[Way, list[float]] = {way._replace(on_error=DeadLetter()): [], way: []}
+        with running_peer(way.events, EVENT_SIZE) as port:
+            for number in range(rounds):
+                for each in list(rates)[:: -1 if number % 2 else 1]:
+                    rates[each].append(way.events / _time_listener(dsn, port, each))
+                    _check_and_clear(dsn, way.events)
+        rows.append(f"| {way.title} | {_ratio(*rates.values())} |")
+    return rows
+
+
 def compare_frameworks(dsn: str, events: int, rounds: int) -> list[str]:
     """Return a row for each store and driver: the median rates, and the listener's ratio to the plain loop."""
     rates: dict[str, list[tuple[float, float]]] = {}
@@ -198,6 +223,8 @@ def _main() -> None:
         print(f"\n| `Handlers`, `batch={BATCH}`, through | listener, events/s | plain loop, events/s | ratio |")
         print("|---|--:|--:|--:|")
         print(*compare_frameworks(server.dsn, SHARED.events, arguments.rounds), sep="\n")
+        print("\n| handler | with `DeadLetter()` and an empty queue, ratio to without |\n|---|--:|")
+        print(*compare_dead_letters(server.dsn, [ALONE, SHARED, MANY], 3 * arguments.rounds), sep="\n")
         if arguments.events:
             peaks = ", ".join(map(str, measure_memory(server.dsn, arguments.events)))
             print(f"\nPeak memory in MiB after each tenth of {arguments.events:,} events: {peaks}.")

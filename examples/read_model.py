@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from trio_extreme import Listener, NewEvent, SqliteCheckpoints, open_connection
+from trio_extreme import DeadLetter, Listener, NewEvent, SqliteCheckpoints, open_connection
 from trio_extreme.embedded import open_node
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ async def count(event: Event, db: SqliteTransaction) -> None:
 
 def listener(conn: Connection, path: Path) -> Listener:
     """Return a listener that keeps the totals in this file."""
-    return Listener(conn, "orders", count, checkpoints=SqliteCheckpoints(path, setup=SETUP))
+    return Listener(conn, "orders", count, checkpoints=SqliteCheckpoints(path, setup=SETUP), on_error=DeadLetter())
 
 
 def totals(path: Path) -> dict[str, int]:

@@ -58,11 +58,12 @@ from trio_extreme.errors import (
     UserNotFound,
     WrongExpectedVersion,
 )
+from trio_extreme.listeners.dead_letters.entries import DeadLetterEntry
 from trio_extreme.listeners.fanout import FanoutListener
 from trio_extreme.listeners.group import GroupListener
 from trio_extreme.listeners.handlers import STOP, Handler, Handlers
 from trio_extreme.listeners.listener import Listener
-from trio_extreme.listeners.on_error import OnError, Park, Retry, Skip, Stop
+from trio_extreme.listeners.on_error import DeadLetter, OnError, Park, Retry, Skip, Stop
 from trio_extreme.listeners.status import ListenerState, ListenerStatus, PartitionStatus
 from trio_extreme.listeners.typed import TypedEvent
 from trio_extreme.model.appends import NewAppend
@@ -184,6 +185,8 @@ __all__ = [
     "CopyStatus",
     "CopyStopped",
     "Credentials",
+    "DeadLetter",
+    "DeadLetterEntry",
     "Decision",
     "DefaultAcl",
     "DeleteResult",

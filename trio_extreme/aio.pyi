@@ -14,6 +14,7 @@ from trio_extreme.aggregates.commands import Decision
 from trio_extreme.aggregates.event_types import EventTypes
 from trio_extreme.checkpoints.base import Checkpoints, Checkpoints as Checkpoints
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints as TransactionalCheckpoints
+from trio_extreme.listeners.dead_letters.entries import DeadLetterEntry
 from trio_extreme.listeners.handlers import Handlers as Handlers
 from trio_extreme.listeners.on_error import OnError
 from trio_extreme.listeners.status import ListenerStatus
@@ -907,8 +908,8 @@ class Listener:
       once and stored
     - `batch`: give the handler lists of up to this many events, as they have arrived. `Handlers` still gets one event
       at a time, and those of a list share a transaction or a checkpoint
-    - `on_error`: `Retry`, `Skip`, `Park` or `Stop`. None ends `run` with the handler's exception, and the event counts
-      as not handled
+    - `on_error`: `Retry`, `DeadLetter`, `Skip`, `Park` or `Stop`. None ends `run` with the handler's exception, and the
+      event counts as not handled
     - `concurrency`, `key`: handle this many events at a time. Events with the same key stay in order; without `key`
       there is no order. Other keys run at most `4 * concurrency` events ahead of a key with a backlog. While one call
       is slow or being retried, they go on for up to 10,000 events or 32 MiB. That many can come again after a crash
@@ -983,7 +984,7 @@ class Listener:
         It needs a transactional store, and works whether this listener runs, waits or was never started. The replica
         that works notices it within two seconds and handles all events again; use `reached` to wait for that. Raises
         what `clear` raises, which changes nothing, and `CheckpointError` if the database fails: it is not waited for.
-        If this is cancelled, both changes or neither are committed.
+        The transaction also removes the listener's dead letters. If this is cancelled, all or nothing is committed.
         """
 
     async def reached(self, written: WriteResult | int | Position) -> None:
@@ -997,10 +998,31 @@ class Listener:
 
         An event that the listener never gets counts as handled when no other one is left before it: because the filter
         leaves it out, because it was deleted, or because there is none at a position in the log, such as
-        `Connection.head()` returns. The listener asks the server for that.
+        `Connection.head()` returns. The listener asks the server for that. With `DeadLetter`, an event also counts as
+        handled while it is in the queue.
 
         It has no deadline, and logs a WARNING if the checkpoint stands still for a minute. In the listener's own
         handler it raises `RuntimeError` if it would have to wait for that handler.
+        """
+
+    async def dead_letters(self) -> list[DeadLetterEntry]:
+        """Return the entries of the dead-letter queue, oldest first.
+
+        Like `retry_dead_letters` and `discard_dead_letters`, it opens a connection to the store, and works whether this
+        listener runs, waits or was never started, with or without the policy. They raise `CheckpointError` if the
+        database fails. A handler cannot call them.
+        """
+
+    async def retry_dead_letters(self, entries: Iterable[DeadLetterEntry] | None=None) -> None:
+        """Request a retry of the keys of these entries, or of all. Each key starts with its oldest entry.
+
+        This returns when the request is stored. The replica that owns a key notices it within three seconds.
+        """
+
+    async def discard_dead_letters(self, entries: Iterable[DeadLetterEntry]) -> int:
+        """Remove entries in one transaction, so that their events are never applied. Return how many were still there.
+
+        It waits for the current transactions of their partitions. The later entries of their keys are then retried.
         """
 
 class GroupListener:

@@ -10,10 +10,10 @@ import trio
 from trio_extreme import (
     ALL,
     Connection,
+    DeadLetter,
     Filter,
     Handlers,
     Listener,
-    Park,
     PostgresCheckpoints,
     Retry,
     SqliteCheckpoints,
@@ -52,7 +52,7 @@ class Balances:
             name="balances",
             standby=True,
             batch=500,
-            on_error=Retry(then=Park("parked-balances")),
+            on_error=Retry(then=DeadLetter()),
         )
 
     async def _deposited(self, event: TypedEvent[Deposited], db: Any) -> None:

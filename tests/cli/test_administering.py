@@ -87,7 +87,9 @@ def test_projections_are_listed_stopped_started_and_reset(admin, server):
     assert admin("projection disable $by_category").json() == {"name": "$by_category", "result": "disabled"}
     assert dict(admin("projection list").values("name", "status"))["$by_category"].startswith("Stopped")
     assert admin("projection enable $by_category").json()["result"] == "enabled"
-    assert admin("projection reset $by_category --yes").json()["result"] == "reset"
+    reset = admin("projection reset $by_category --yes")
+    assert reset.json()["result"] == "reset"
+    assert "will get all events again; rebuild their read models" in reset.err
     assert admin("projection state $by_category").json()["state"] is None
     admin("projection reset $by_category").assert_fails(2, "add --yes")
     admin("projection enable nothing").assert_fails(1)

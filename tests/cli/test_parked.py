@@ -69,7 +69,20 @@ def test_parked_events_are_text_on_a_terminal(server):
         assert result.code == 0
         assert all(text in result.out for text in texts), result.out
     assert run_on_terminal("parked jobs-parked replay 0 --to jobs").lines[0] == "0  jobs/1 -> jobs/5\r"
-    assert run("parked never").err == "nothing is parked\n"
+    assert run("parked never").err.startswith("nothing is parked: stream 'never' does not exist.")
+
+
+def test_replay_takes_ranges_and_warns_of_links_that_the_target_has(cli, server):
+    park(server)
+    assert "warning" not in cli("parked jobs-parked replay 1 --to jobs-retried").err
+    result = cli("parked jobs-parked replay 1-2 0-1 --to jobs-retried")
+    assert result.values("parked", "appended") == [(1, 1), (2, 2), (0, 3)]
+    assert result.err.splitlines()[:-1] == [
+        "warning: link 1 is in jobs-retried already, as 0; its event will be handled again"
+    ]
+    cli("parked jobs-parked replay 2-1 --to other").assert_fails(2, "the range 2-1 is empty")
+    cli("parked jobs-parked replay 1-x --to other").assert_fails(2, "1-x")
+    cli(f"parked jobs-parked replay 0-{10**18} --to other").assert_fails(1, "has no event 3")
 
 
 def test_replayed_events_are_handled_again(cli, server):

@@ -11,10 +11,12 @@ from trio_extreme import (
     ALL,
     ANY,
     CheckpointError,
+    DeadLetter,
     Filter,
     Listener,
     MemoryCheckpoints,
     NewEvent,
+    SqliteCheckpoints,
     open_connection,
     open_copier,
 )
@@ -295,3 +297,19 @@ async def test_every_run_says_that_an_event_was_too_large(servers):
     assert servers.said("an earlier run has left out events that were too large")
     assert servers.said("stream 's' is renumbered")
     assert [one.stream for one in await servers.differences()] == ["s"]
+
+
+async def test_a_listener_with_dead_letters_is_not_translated_until_they_are_gone(nursery, autojump_clock, tmp_path):
+    async def fail(event, db):
+        raise KeyError
+
+    shop = Shop(nursery, "s")
+    shop.store, source = SqliteCheckpoints(tmp_path / "totals.db"), await shop.start_server()
+    await source.append("s", NewEvent("a"))
+    listener = Listener(source, "s", fail, checkpoints=shop.store, name="totals", on_error=DeadLetter())
+    with trio.move_on_after(1):
+        await listener.run()
+    target = await shop.copy(source)
+    assert "its listener has dead letters (1)" in await shop.refusal(source, target)
+    await listener.discard_dead_letters(await listener.dead_letters())
+    assert await shop.translate(source, target) == "0@s"

@@ -174,10 +174,7 @@ def test_the_health_check_is_the_recipe_of_the_manual():
 
 
 @pytest.mark.parametrize("version", ["4.1.1", "26.1"])
-async def test_a_rebuild_gets_a_parked_event_into_the_table(conn, tmp_path):
-    async def clear(db):
-        await db.execute("DELETE FROM balances")
-
+async def test_a_dead_letter_gets_into_the_table_once_the_cause_is_fixed(conn, tmp_path):
     path = tmp_path / "balances.db"
     balances = Balances(conn, str(path))
     with closing(sqlite3.connect(path, isolation_level=None)) as db:
@@ -185,8 +182,7 @@ async def test_a_rebuild_gets_a_parked_event_into_the_table(conn, tmp_path):
             db.execute("CREATE TRIGGER broken BEFORE INSERT ON balances BEGIN SELECT RAISE(ABORT, 'no'); END")
             written = await book_on_a_replica(conn, Deposited(Decimal(5)))
             await balances.listener.reached(written)
-            assert await conn.last_number("parked-balances") == 0
+            assert balances.listener.status.dead_letters == 1
             db.execute("DROP TRIGGER broken")
-            await balances.listener.rebuild(clear)
-            await balances.listener.reached(written)
+            await trio.sleep(10)
             assert db.execute("SELECT * FROM balances").fetchall() == [("ana", 500)]

@@ -3,13 +3,17 @@
 import argparse
 import os
 import time
+from random import random
 
 import trio
 
 from tests.listeners.partitioned import INSERT, ORDERS, SETUP
 from tests.listeners.replica import HALTS
-from trio_extreme import ALL, Handlers, Listener, PostgresCheckpoints, Settings, Skip, open_connection
+from trio_extreme import ALL, DeadLetter, Handlers, Listener, PostgresCheckpoints, Settings, Skip, open_connection
+from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable
+from trio_extreme.checkpoints.sql.session import session_in
 from trio_extreme.checkpoints.sql.statements import BY_DIALECT, POSTGRES
+from trio_extreme.listeners.dead_letters.queues import KeyQueues
 from trio_extreme.listeners.partitions import replica
 from trio_extreme.listeners.partitions.feeds import Feeds
 from trio_extreme.listeners.partitions.locks import Locks
@@ -50,7 +54,38 @@ def plant_passed_event():
     Feeds._find_feed = lambda self, after: next((f for f in self._running if f.queues), None) or find_feed(self, after)
 
 
-BUGS = {"shared_locks": plant_shared_locks, "two_owners": plant_two_owners, "passed_event": plant_passed_event}
+def plant_overtaking():
+    """Let a partition that is taken over forget its blocked keys."""
+    load = KeyQueues.load
+
+    async def load_nothing(self, *arguments):
+        await load(self, *arguments)
+        self.note_cleared()
+
+    KeyQueues.load = load_nothing
+
+
+def plant_early_removal():
+    """Let a retry remove its entry in a transaction before that of the handler."""
+    retry = KeyQueues._retry
+
+    async def remove_and_retry(self, head, event):
+        await self._progress.handle_again(lambda _, db: DeadLetterTable(session_in(db)).remove_head(head), None)
+        return await retry(self, head, event)
+
+    KeyQueues._retry = remove_and_retry
+    KeyQueues._remove_and_handle = lambda self, head, given, db: self._handle(given, db)
+
+
+BUGS = {
+    "shared_locks": plant_shared_locks,
+    "two_owners": plant_two_owners,
+    "passed_event": plant_passed_event,
+    "overtaking": plant_overtaking,
+    "early_removal": plant_early_removal,
+}
+BROKEN, FLAKY = ({f"order-{number}" for number in numbers} for numbers in (range(4), range(4, 10)))
+"""With dead letters, the broken handler rejects every fifth event of these, and both fail now and then for those."""
 KEYS = {0: {}, 1: {"key": lambda event: event.stream[::-1]}}
 
 
@@ -62,8 +97,12 @@ async def main(arguments):
         await db.execute(INSERT, [event.stream, event.number, os.getpid()])
         if halts:
             await db.run(halts.pop())
+        if arguments.handler == "broken" and event.stream in BROKEN and event.number % 5 == 1:
+            raise KeyError
+        if arguments.handler and event.stream in FLAKY and random() < 0.1:
+            raise TimeoutError
         # So that faults often hit an open transaction, though not during a whole rebuild.
-        if time.time() - event.created.timestamp() < 1:
+        if time.time() - event.created.timestamp() < (5 if arguments.handler else 1):
             await trio.sleep(0.05)
 
     store = PostgresCheckpoints(
@@ -73,7 +112,7 @@ async def main(arguments):
     # With Skip, a lost database that is taken for the handler's fault loses an event.
     options = {"name": "sales", "filter": ORDERS, "batch": 20, "on_error": Skip(), "concurrency": 3}
     async with open_connection(settings) as conn, trio.open_nursery() as nursery:
-        options |= KEYS[arguments.key]
+        options |= KEYS[arguments.key] | ({"on_error": DeadLetter()} if arguments.handler else {})
         await nursery.start(
             Listener(conn, ALL, handlers, checkpoints=store, partitions=arguments.number, **options).run
         )
@@ -86,6 +125,7 @@ if __name__ == "__main__":
     parser.add_argument("dsn")
     parser.add_argument("number", type=int, help="of partitions")
     parser.add_argument("--key", type=int, choices=KEYS, default=0)
+    parser.add_argument("--handler", choices=["broken", "fixed"], help="use dead letters")
     parser.add_argument("--halt", choices=HALTS, help="where the first transaction stands still")
     parser.add_argument("--bug", choices=BUGS, help="a bug to plant")
     given = parser.parse_args()

@@ -10,6 +10,7 @@ import trio
 
 from tests.checkpoints.models import until
 from tests.listeners.partitioned import Shop, clear, handled, rows, until_shared
+from tests.listeners.partitioned_replica import BROKEN, FLAKY
 from tests.listeners.test_processes import node, start, suffer, url_of
 from tests.sessions.steps import GRPC, TCP
 from tests.support.listening import running
@@ -22,6 +23,7 @@ from trio_extreme import (
     OutcomeUnknown,
     PostgresCheckpoints,
     Settings,
+    StreamMetadata,
     open_connection,
 )
 
@@ -29,12 +31,15 @@ __all__ = ["node", "start"]
 
 pytestmark = pytest.mark.postgres
 
+DEAD_LETTERS = "SELECT 1 FROM trio_extreme_dead_letters"
 REPLICA = "tests.listeners.partitioned_replica"
 FAULTS = [
     *((target, fault) for target in ("replica", "database", "server") for fault in ("kill", "freeze", "stop")),
     *(("replica", "kill"), ("replica", "freeze"), ("deploy", "number"), ("deploy", "number"), ("deploy", "key")),
     *(("table", "rebuild"), ("host", "fail_over")),
 ]
+# While there are entries, another key is rejected.
+WITH_DEAD_LETTERS = [*(each for each in FAULTS if each != ("deploy", "key")), *[("deploy", "handler")] * 2]
 
 
 class Inexact(AssertionError):
@@ -44,14 +49,17 @@ class Inexact(AssertionError):
 class Day:
     """The programs of one run, and the orders that were written."""
 
-    def __init__(self, start, dsn, url, random, options):
+    def __init__(self, start, dsn, url, random, options, *, handler):
         self.written = defaultdict(list)
         self.should_end = False
         self.layouts = set()
-        self.number, self.key = 6, 0
+        self.number, self.key, self.handler = 6, 0, handler
+        self.most_dead_letters = 0
         self._dsn = dsn
         self._random = random
-        self._start = lambda: start(REPLICA, url, dsn, self.number, "--key", self.key, *options)
+        self._start = lambda: start(
+            REPLICA, url, dsn, self.number, "--key", self.key, *options, *[f"--handler={self.handler}"] * bool(handler)
+        )
         self.replicas = [self._start() for _ in range(3)]
 
     async def write(self, conn):
@@ -70,6 +78,9 @@ class Day:
         """Replace one replica after another, each when its successor has started."""
         if change == "key":
             self.key = 1 - self.key
+        elif change == "handler":
+            self.most_dead_letters = max(self.most_dead_letters, len(query(self._dsn, DEAD_LETTERS)))
+            self.handler = "fixed" if self.handler == "broken" else "broken"
         else:
             self.number = self._random.choice([each for each in (2, 3, 5, 8, 13) if each != self.number])
         for index, old in enumerate(self.replicas):
@@ -91,6 +102,7 @@ class Day:
     async def catch_up(self):
         """Wait until what has been written is handled. A rebuild may take any time, as long as it moves."""
         counts = {stream: len(numbers) for stream, numbers in self.written.items()}
+        counts |= dict.fromkeys(BROKEN if self.handler == "broken" else (), 0)
         model = self.check()
         while any(len(model.get(stream, [])) < count for stream, count in counts.items()):
             await until(lambda: self.check() != model, 0.1)  # noqa: B023 - it is called at once
@@ -113,18 +125,20 @@ async def fail_over(postgres, day):
 def live(start, postgres, dsn, tmp_path):
     """A function that runs a day with this many faults."""
 
-    async def run(version, count, *options, faults=FAULTS):
+    async def run(version, count, *options, faults=FAULTS, handler=None):
         random, port, http_port = Random(f"{version} {count}"), free_port(), free_port()
         where = ["--port", port, "--http-port", http_port, "--persist", tmp_path / "events.db"]
         server = start("trio_extreme", "serve", "--as", version, *where, "--json")
         assert json.loads(await server.started())["http_port"] == http_port
         url = url_of(port if version == TCP else http_port, version)
-        day = Day(start, dsn, url, random, options)
+        day = Day(start, dsn, url, random, options, handler=handler)
         for replica in day.replicas:
             await replica.started()
         chosen = [each for _ in range(count // len(faults)) for each in random.sample(faults, len(faults))]
         async with open_connection(Settings.from_url(url).replace(max_reconnect_delay=0.5)) as conn:
             script = Shop(conn, dsn).listener()
+            for stream in sorted(BROKEN | FLAKY)[::2] if handler else ():
+                await conn.set_metadata(stream, StreamMetadata(max_count=2))
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(day.write, conn)
                 for target, fault in chosen:
@@ -143,6 +157,8 @@ def live(start, postgres, dsn, tmp_path):
                     # Otherwise the next fault hits them while they recover.
                     if random.random() < 0.7:
                         await day.catch_up()
+                if day.handler == "broken":
+                    await day.deploy("handler")
                 day.should_end = True
             await day.catch_up()
             await script.reached(await conn.head())
@@ -164,6 +180,26 @@ async def test_each_event_counts_once_and_in_order_through_faults_and_deploys(li
     day = await live(version, 2 * len(FAULTS))
     assert len(day.layouts) >= 4
     assert len(query(dsn, "SELECT DISTINCT pid FROM handled")) >= 2
+
+
+@pytest.mark.parametrize(
+    ("version", "faults"),
+    [
+        (TCP, [("replica", "kill"), ("deploy", "number")]),
+        *(pytest.param(version, WITH_DEAD_LETTERS, marks=pytest.mark.long) for version in (TCP, GRPC)),
+    ],
+)
+async def test_dead_letters_leave_the_model_of_a_day_without_failures(live, dsn, version, faults):
+    day = await live(version, len(faults), faults=faults, handler="broken")
+    assert day.most_dead_letters > 4
+    assert query(dsn, DEAD_LETTERS) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("bug", ["overtaking", "early_removal"])
+async def test_a_planted_bug_of_the_dead_letters_is_caught(live, bug):
+    with pytest.RaisesGroup(Inexact, flatten_subgroups=True, allow_unwrapped=True):
+        await live(TCP, 12, f"--bug={bug}", faults=[("replica", "kill"), ("deploy", "number")], handler="broken")
 
 
 @pytest.mark.long

@@ -79,6 +79,7 @@ class SqliteCheckpoints(SqlCheckpoints[SqliteTransaction]):
     """
 
     _transaction_class = SqliteTransaction
+    _dialect = "sqlite"
 
     def __init__(self, path: str | os.PathLike[str], *, setup: str = "", run_sync: RunSync = run_blocking) -> None:
         if os.fspath(path) in ("", ":memory:"):

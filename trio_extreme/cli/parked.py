@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import re
+from collections.abc import Iterable
+from itertools import chain
 from typing import Any
 
 import click
@@ -14,7 +16,8 @@ from trio_extreme.cli.shared.output import counted, notice, wants_json, write, w
 from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import url_option
 from trio_extreme.client.connection import Connection
-from trio_extreme.model.events import LINK_TYPE, Event, NewEvent
+from trio_extreme.errors import AccessDenied, StreamNotFound
+from trio_extreme.model.events import LINK_TYPE, Event, NewEvent, RecordedEvent
 
 _EPILOG = """\
 Keys of a JSON line: parked (its number in STREAM), stream, number and type of the
@@ -25,21 +28,33 @@ is).
 """
 
 
+def _parse_numbers(text: str) -> range:
+    match = re.fullmatch(r"([0-9]{1,19})-([0-9]{1,19})", text)
+    if match is None:
+        # click reports the `ValueError` for a text that is no number.
+        number = click.IntRange(min=0).convert(int(text), None, None)
+        return range(number, number + 1)
+    if int(match[1]) > int(match[2]):
+        raise click.BadParameter(f"the range {text} is empty: put the lower number first.")
+    return range(int(match[1]), int(match[2]) + 1)
+
+
 @click.command(short_help="Show or replay what a listener has parked.", epilog=_EPILOG)
 @stream_argument
 @click.argument("action", type=click.Choice(["replay"]), required=False, metavar="[replay")
-@click.argument("numbers", type=click.IntRange(min=0), nargs=-1, metavar="N...]")
+@click.argument("numbers", type=_parse_numbers, nargs=-1, metavar="N...]")
 @click.option("--show", type=click.IntRange(min=0), metavar="N", help="Print all of the event behind link N.")
 @click.option("--to", type=parse_stream, metavar="TARGET", help="The stream to which replay appends.")
 @json_option
 @url_option
 async def parked(
-    target: Target, *, stream: str, action: str | None, numbers: tuple[int, ...], show: int | None, to: str | None
+    target: Target, *, stream: str, action: str | None, numbers: tuple[range, ...], show: int | None, to: str | None
 ) -> None:
     """Print what a listener with Park(STREAM) has parked, oldest first, and why.
 
-    With replay, append links to the events N to TARGET, which a listener must follow, in this order. The events stay
-    parked in STREAM.
+    With replay, append links to the events N to TARGET, which a listener must follow, in this order. N can be a range,
+    such as 3-20. The events stay parked in STREAM. Never replay into a read model: it would get them out of order, and
+    again after a rebuild. Give its listener DeadLetter() instead.
     """
     if action is None and to is not None:
         raise click.UsageError("--to needs replay: parked STREAM replay N --to TARGET.")
@@ -53,7 +68,7 @@ async def parked(
         raise click.UsageError("--show prints and replay appends: use one of them.")
     async with connect(target) as conn:
         if to is not None:
-            await _replay(conn, stream, to, tuple(dict.fromkeys(numbers)))
+            await _replay(conn, stream, to, chain.from_iterable(numbers))
         elif show is not None:
             await _show(await conn.read_event(stream, show, require_master=True))
         else:
@@ -62,11 +77,15 @@ async def parked(
 
 async def _list(conn: Connection, stream: str) -> None:
     found = 0
-    async for event in conn.read_stream(stream, missing_ok=True, require_master=True):
-        found += 1
-        keys: dict[str, Any] = {"parked": (event.link or event).number} | _identity(event) | _reason(event)
-        which = f"{keys['parked']}  {keys['stream']}/{keys['number']}  {keys['type'] or 'gone'}"
-        await write_result(keys, f"{which}  {keys['added'][:19]}Z  {keys['error'] or '?'}: {keys['reason'] or ''}")
+    try:
+        async for event in conn.read_stream(stream, require_master=True):
+            found += 1
+            keys: dict[str, Any] = {"parked": (event.link or event).number} | _identity(event) | _reason(event)
+            which = f"{keys['parked']}  {keys['stream']}/{keys['number']}  {keys['type'] or 'gone'}"
+            await write_result(keys, f"{which}  {keys['added'][:19]}Z  {keys['error'] or '?'}: {keys['reason'] or ''}")
+    except StreamNotFound:
+        notice(f"nothing is parked: stream {stream!r} does not exist. It must be the name that is given to Park()")
+        return
     notice(f"{found:,} parked; replay leaves them here" if found else "nothing is parked")
 
 
@@ -104,16 +123,17 @@ def _describe_missing(event: Event) -> str:
     return f"{what['stream']}/{what['number']}, to which link {event.number} points, does not exist any more"
 
 
-async def _replay(conn: Connection, stream: str, to: str, numbers: Sequence[int]) -> None:
+async def _replay(conn: Connection, stream: str, to: str, numbers: Iterable[int]) -> None:
     # All are read before the first is appended, so that a wrong number changes nothing.
-    events = []
+    events: dict[int, tuple[Event, RecordedEvent]] = {}
     for number in numbers:
         event = await conn.read_event(stream, number, require_master=True)
         if not event.resolved or event.link is None:
             why = f"event {number} of {stream!r} is not a link" if event.resolved else _describe_missing(event)
             raise CommandFailed(f"{why}; nothing was appended", "the same command without that number")
-        events.append((event, event.link))
-    for appended, (event, link) in enumerate(events, 1):
+        events[number] = event, event.link
+    await _warn_of_repeats(conn, to, {link.data: number for number, (_, link) in events.items()})
+    for appended, (event, link) in enumerate(events.values(), 1):
         # A new event id makes sure that an event which is replayed twice is handled twice.
         copy = NewEvent(LINK_TYPE, link.data, dump({"replayed": f"{link.number}@{link.stream}"}))
         result = await conn.append(to, copy)
@@ -125,3 +145,15 @@ async def _replay(conn: Connection, stream: str, to: str, numbers: Sequence[int]
             msg = f"standard output was closed after {counted(appended, 'link')} had been appended"
             raise CommandFailed(msg, "the same command with >/dev/null, for the rest") from None
     notice(f"{counted(len(events), 'link')} appended to {to}; the events stay parked in {stream}")
+
+
+async def _warn_of_repeats(conn: Connection, to: str, numbers: dict[bytes, int]) -> None:
+    """Name the links that the target has already. `numbers` has the data of each link that is to be replayed."""
+    try:
+        async for record in conn.read_stream(to, missing_ok=True, resolve_links=False, require_master=True):
+            if record.type == LINK_TYPE and (number := numbers.pop(record.data, None)) is not None:
+                notice(
+                    f"warning: link {number} is in {to} already, as {record.number}; its event will be handled again"
+                )
+    except AccessDenied:
+        notice(f"warning: you may not read {to}, so it is unknown whether these links were replayed before")

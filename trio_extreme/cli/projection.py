@@ -234,10 +234,13 @@ async def reset(admin: Admin, *, name: str, yes: bool) -> None:
     """Restart a projection from the beginning, so that it writes its events again.
 
     When it first writes to a stream again, that hides the stream's old events and removes its rights and limits: set
-    them again.
+    them again. Listeners on its streams get all events a second time: rebuild their read models.
 
     On a terminal it asks for confirmation. Elsewhere it needs --yes.
     """
+    notice(
+        f"warning: listeners on the streams of {name} will get all events again; rebuild their read models afterwards"
+    )
     if not yes:
         await confirm(f"Restart {name} from the beginning?")
     await admin.reset_projection(name)

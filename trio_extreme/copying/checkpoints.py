@@ -7,6 +7,8 @@ from dataclasses import dataclass, replace
 from typing import overload
 
 from trio_extreme.checkpoints.base import Checkpoints, DatabaseUnavailable
+from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable
+from trio_extreme.checkpoints.sql.store import can_keep_dead_letters, own_session
 from trio_extreme.checkpoints.texts import from_text
 from trio_extreme.client.connection import Connection
 from trio_extreme.copying.markers import MOVED, Landmarks, Marker, find_event, find_landmarks, parse_marker
@@ -57,8 +59,9 @@ async def move_checkpoints(
     translated again from what it was on the source. The partitions of a listener are translated together, and
     returned as a JSON list.
 
-    Raises `CheckpointError` for a name without a checkpoint, for a listener that has gone on with another server, and
-    as `translate_checkpoint` does. The error names each such listener, and the others are translated all the same.
+    Raises `CheckpointError` for a name without a checkpoint, for a listener that has gone on with another server or has
+    dead letters, and as `translate_checkpoint` does. The error names each such listener, and the others are translated
+    all the same.
     """
     if isinstance(names, str):
         refuse("names", "a list of names", names)
@@ -132,6 +135,15 @@ async def _warn_of_repeats(positions: Positions, stream: str, checkpoint: int | 
         await warn_listener(positions.pair, stream, where, positions.notice)
 
 
+async def _refuse_dead_letters(store: Checkpoints, name: str, where: str) -> None:
+    session = own_session(store, name) if can_keep_dead_letters(store) else None
+    if session is not None and (entries := await DeadLetterTable(session).count()):
+        raise CheckpointError(
+            f"{where} is not translated: its listener has dead letters ({entries:,}), which name events of the source; "
+            "run it on the source until they are handled, discard them, or rebuild it"
+        )
+
+
 @dataclass
 class Mover:
     """Translates checkpoints inside their store, each from the log that it belongs to."""
@@ -167,6 +179,7 @@ class Mover:
 
     async def _translate(self, marker_name: str, stored: str, original: str, where: str) -> Marker:
         """Store and return the marker with which `stored` is to be replaced."""
+        await _refuse_dead_letters(self.checkpoints, marker_name.removesuffix(MOVED), where)
         pair = self.positions.pair
         self._landmarks = self._landmarks or (await find_landmarks(pair.source), await find_landmarks(pair.target))
         source, target = self._landmarks

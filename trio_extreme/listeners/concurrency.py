@@ -24,6 +24,7 @@ import trio
 
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.listeners.control import StopSignal
+from trio_extreme.listeners.dead_letters.queues import KeyQueues
 from trio_extreme.listeners.delivery import (
     MAX_CONCURRENCY,
     BatchDelivery,
@@ -272,12 +273,13 @@ class ConcurrentDelivery(Delivery):
         return last is not None and (self._progress.advance(last.checkpoint, events) or has_skipped)
 
 
-def make_delivery(
+def make_delivery(  # noqa: PLR0917 - the first three are given in advance
     handle: Any,
     on_error: OnError,
     append: Append,
     progress: Progress,
     stop_signal: StopSignal,
+    queues: KeyQueues | None,
     *,
     batch: int | None,
     concurrency: int = 1,
@@ -292,8 +294,12 @@ def make_delivery(
         if shares:
             handle = InTurn(handle)
             batches = partial(SharedTransactionDelivery, in_turn=handle)
+        if queues is not None:
+            handle = queues.guard(handle, takes_lists=batch is not None)
         handle = partial(progress.handle, handle)
     handler = CheckpointedHandler(handle, on_error, append, progress, stop_signal)
+    if queues is not None:
+        queues.attach(handler)
     if check_event_count("concurrency", concurrency) == 1:
         if key is not None:
             raise InvalidArgument("key= needs concurrency=: one event at a time is always handled in order")

@@ -14,7 +14,7 @@ from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.control import StopSignal
 from trio_extreme.listeners.error_handling import Append, GuardedHandler
 from trio_extreme.listeners.handlers import STOP, InTurn, UnusableHandler
-from trio_extreme.listeners.on_error import OnError, Stop
+from trio_extreme.listeners.on_error import DeadLetter, OnError, Stop
 from trio_extreme.listeners.progress import Progress
 from trio_extreme.listeners.visits import Visit
 from trio_extreme.model.events import Event
@@ -31,6 +31,8 @@ class CheckpointedHandler(GuardedHandler):
     _not_of_event = (CheckpointError, UnusableHandler)
     # A connection that stays with a replica would wait for ever.
     _waits_for_leader = False
+    #: Commits an entry for an event, with its checkpoint. It is set if the policy is `DeadLetter`.
+    add_dead_letter: Callable[[Event, Exception], Awaitable[None]]
 
     def __init__(
         self,
@@ -72,7 +74,12 @@ class CheckpointedHandler(GuardedHandler):
             await trio.sleep_until(end)
 
     async def _give_up(self, policy: OnError | NakAction, given: Any, error: Exception) -> bool:
-        if isinstance(policy, Stop | None) or not isinstance(given, list) or len(given) == 1:
+        events = given if isinstance(given, list) else [given]
+        if isinstance(policy, DeadLetter) and len(events) == 1:
+            await self.add_dead_letter(events[0], error)
+            self._log("made a dead letter of", events[0], error)
+            return True
+        if isinstance(policy, Stop | None) or len(events) == 1:
             return await super()._give_up(policy, given, error)
         # One event makes the whole batch fail: find it.
         for event in given:

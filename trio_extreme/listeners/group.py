@@ -11,12 +11,12 @@ import trio
 
 from trio_extreme.client.connection import Connection
 from trio_extreme.client.validation import check_connection
-from trio_extreme.errors import TooManyConsumers, TrioExtremeError, refuse
+from trio_extreme.errors import InvalidArgument, TooManyConsumers, TrioExtremeError, refuse
 from trio_extreme.listeners.control import StopSignal
 from trio_extreme.listeners.delivery import MAX_CONCURRENCY
 from trio_extreme.listeners.error_handling import GuardedHandler
 from trio_extreme.listeners.handlers import UnusableHandler, check_handler, check_parameters
-from trio_extreme.listeners.on_error import OnError, Park, Retry
+from trio_extreme.listeners.on_error import DeadLetter, OnError, Park, Retry, last_resort
 from trio_extreme.listeners.parking import MAX_REASON, is_parked_by
 from trio_extreme.listeners.retry_logging import RETRY_DELAY, Outage, logger
 from trio_extreme.listeners.stalls import Waits
@@ -75,6 +75,11 @@ class GroupListener:
             refuse("in_flight", f"at least concurrency ({concurrency})", in_flight)
         if not isinstance(on_error, OnError | NakAction):
             refuse("on_error", "Retry(…), Skip(), Park(…), Stop(), a NakAction or None", on_error)
+        if not isinstance(on_error, NakAction) and isinstance(last_resort(on_error), DeadLetter):
+            raise InvalidArgument(
+                "on_error: DeadLetter() needs the transactions of a Listener's store; with Park(), the group keeps the "
+                "events that have failed"
+            )
         check_handler(handle)
         check_parameters(handle, "event")
         self._conn = conn

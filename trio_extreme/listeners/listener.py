@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Awaitable, Callable, Hashable, Iterable
 from functools import partial
 from math import inf
 from typing import Any, Literal
@@ -10,16 +10,26 @@ from typing import Any, Literal
 import trio
 
 from trio_extreme.checkpoints.base import Checkpoints, check_name
+from trio_extreme.checkpoints.sql.store import can_keep_dead_letters
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
 from trio_extreme.client.connection import Connection
 from trio_extreme.client.validation import check_connection
 from trio_extreme.errors import InvalidArgument, refuse
 from trio_extreme.listeners.concurrency import make_delivery
 from trio_extreme.listeners.control import Control
+from trio_extreme.listeners.dead_letters.entries import (
+    DeadLetterEntry,
+    check_entries,
+    discard,
+    list_entries,
+    request_retry,
+)
+from trio_extreme.listeners.dead_letters.monitor import NEEDS_STORE, Monitor
+from trio_extreme.listeners.dead_letters.queues import KeyQueues
 from trio_extreme.listeners.delivery import check_event_count
 from trio_extreme.listeners.handlers import Handler, check_handler, check_parameters
-from trio_extreme.listeners.on_error import OnError, Park, last_resort
-from trio_extreme.listeners.partitions.layouts import MAX_PARTITIONS
+from trio_extreme.listeners.on_error import DeadLetter, OnError, Park, last_resort
+from trio_extreme.listeners.partitions.layouts import DEFAULT_KEY, MAX_PARTITIONS, entity_of
 from trio_extreme.listeners.partitions.options import CONNECTIONS, Options, check_key, check_store
 from trio_extreme.listeners.partitions.runner import PartitionedRunner
 from trio_extreme.listeners.plain_runner import PlainRunner
@@ -66,8 +76,8 @@ class Listener:
       once and stored
     - `batch`: give the handler lists of up to this many events, as they have arrived. `Handlers` still gets one event
       at a time, and those of a list share a transaction or a checkpoint
-    - `on_error`: `Retry`, `Skip`, `Park` or `Stop`. None ends `run` with the handler's exception, and the event counts
-      as not handled
+    - `on_error`: `Retry`, `DeadLetter`, `Skip`, `Park` or `Stop`. None ends `run` with the handler's exception, and the
+      event counts as not handled
     - `concurrency`, `key`: handle this many events at a time. Events with the same key stay in order; without `key`
       there is no order. Other keys run at most `4 * concurrency` events ahead of a key with a backlog. While one call
       is slow or being retried, they go on for up to 10,000 events or 32 MiB. That many can come again after a crash
@@ -131,7 +141,7 @@ class Listener:
         check_event_count("checkpoint_events", checkpoint_events)
         if not checkpoint_seconds > 0:
             refuse("checkpoint_seconds", "more than 0", checkpoint_seconds)
-        _check_policy(on_error)
+        _check_policy(on_error, checkpoints)
         check_handler(handle)
         if caught_up is not None:
             check_handler(caught_up, "caught_up")
@@ -139,21 +149,24 @@ class Listener:
         self._owner: trio.lowlevel.TrioToken | None = None
         self._runner: Runner
         deliver = partial(make_delivery, handle, on_error, partial(conn.append, credentials=credentials), batch=batch)
+        monitor_of = partial(Monitor, self._name, checkpoints, has_policy=isinstance(last_resort(on_error), DeadLetter))
         if partitions is not None:
             if (checkpoint_events, checkpoint_seconds, caught_up) != (1, inf, None):
                 raise InvalidArgument(
                     "with partitions=, leave out checkpoint_events= and checkpoint_seconds=, because each event is "
                     "committed with its checkpoint, and caught_up=: reached() waits for all partitions"
                 )
+            store, version = check_store(checkpoints), check_key(key, key_version)
             options = Options(
                 name=self._name,
                 source=self._source,
-                store=check_store(checkpoints),
+                store=store,
                 partitions=check_integer("partitions", partitions, 1, MAX_PARTITIONS),
                 key=key,
-                key_version=check_key(key, key_version),
+                key_version=version,
                 connections=CONNECTIONS if concurrency is _ONE else check_event_count("concurrency", concurrency),
                 batch=None if batch is None else check_event_count("batch", batch),
+                monitor=monitor_of(version),
                 make_delivery=deliver,
             )
             self._runner = PartitionedRunner(options, control)
@@ -163,9 +176,19 @@ class Listener:
             progress = _make_progress(
                 checkpoints, self._name, self._source, concurrency, checkpoint_events, checkpoint_seconds
             )
-            delivery = deliver(progress, control.stop_signal, concurrency=concurrency, key=key)
+            monitor, queues = monitor_of(DEFAULT_KEY), None
+            if monitor.has_policy and isinstance(progress, TransactionalProgress):
+                queues = KeyQueues(monitor, self._source, progress, entity_of)
+            delivery = deliver(progress, control.stop_signal, queues, concurrency=concurrency, key=key)
             self._runner = PlainRunner(
-                self._source, control, checkpoints, delivery, standby=standby, caught_up=caught_up
+                self._source,
+                control,
+                checkpoints,
+                delivery,
+                monitor=monitor,
+                queues=queues,
+                standby=standby,
+                caught_up=caught_up,
             )
         check_parameters(handle, "event", *["db"] * isinstance(checkpoints, TransactionalCheckpoints))
 
@@ -244,7 +267,7 @@ class Listener:
         It needs a transactional store, and works whether this listener runs, waits or was never started. The replica
         that works notices it within two seconds and handles all events again; use `reached` to wait for that. Raises
         what `clear` raises, which changes nothing, and `CheckpointError` if the database fails: it is not waited for.
-        If this is cancelled, both changes or neither are committed.
+        The transaction also removes the listener's dead letters. If this is cancelled, all or nothing is committed.
         """
         self._refuse_handler("rebuild()")
         check_handler(clear, "clear")
@@ -269,7 +292,8 @@ class Listener:
 
         An event that the listener never gets counts as handled when no other one is left before it: because the filter
         leaves it out, because it was deleted, or because there is none at a position in the log, such as
-        `Connection.head()` returns. The listener asks the server for that.
+        `Connection.head()` returns. The listener asks the server for that. With `DeadLetter`, an event also counts as
+        handled while it is in the queue.
 
         It has no deadline, and logs a WARNING if the checkpoint stands still for a minute. In the listener's own
         handler it raises `RuntimeError` if it would have to wait for that handler.
@@ -283,6 +307,33 @@ class Listener:
                 f"reached() would wait for ever: listener {self._name!r} cannot get to {checkpoint} until the handler "
                 "or function that calls it has returned; call it from another task"
             )
+
+    async def dead_letters(self) -> list[DeadLetterEntry]:
+        """Return the entries of the dead-letter queue, oldest first.
+
+        Like `retry_dead_letters` and `discard_dead_letters`, it opens a connection to the store, and works whether this
+        listener runs, waits or was never started, with or without the policy. They raise `CheckpointError` if the
+        database fails. A handler cannot call them.
+        """
+        self._refuse_handler("dead_letters()")
+        return await self._runner.monitor.intervene(list_entries)
+
+    async def retry_dead_letters(self, entries: Iterable[DeadLetterEntry] | None = None) -> None:
+        """Request a retry of the keys of these entries, or of all. Each key starts with its oldest entry.
+
+        This returns when the request is stored. The replica that owns a key notices it within three seconds.
+        """
+        self._refuse_handler("retry_dead_letters()")
+        chosen = None if entries is None else check_entries(entries)
+        await self._runner.monitor.intervene(partial(request_retry, entries=chosen))
+
+    async def discard_dead_letters(self, entries: Iterable[DeadLetterEntry]) -> int:
+        """Remove entries in one transaction, so that their events are never applied. Return how many were still there.
+
+        It waits for the current transactions of their partitions. The later entries of their keys are then retried.
+        """
+        self._refuse_handler("discard_dead_letters()")
+        return await self._runner.monitor.intervene(partial(discard, entries=check_entries(entries)))
 
     def _refuse_handler(self, call: str) -> None:
         check_run(self._owner)
@@ -311,8 +362,10 @@ def _caller() -> trio.lowlevel.Task:
     return on_behalf_of.get() or trio.lowlevel.current_task()
 
 
-def _check_policy(on_error: OnError) -> None:
+def _check_policy(on_error: OnError, store: Checkpoints) -> None:
     if not isinstance(on_error, OnError):
-        refuse("on_error", "Retry(…), Skip(), Park(…), Stop() or None", on_error)
+        refuse("on_error", "Retry(…), DeadLetter(), Skip(), Park(…), Stop() or None", on_error)
+    if isinstance(last_resort(on_error), DeadLetter) and not can_keep_dead_letters(store):
+        raise InvalidArgument(f"on_error: {NEEDS_STORE}; with this {type(store).__name__}, use Park(…)")
     if last_resort(on_error) == Park():
         raise InvalidArgument('on_error: Park() without a stream is for a GroupListener; name one: Park("parked")')

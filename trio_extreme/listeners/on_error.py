@@ -28,6 +28,8 @@ class Stop:
 class Park:
     """Append a link to the event to `stream` and continue with the next.
 
+    It suits a listener without a transaction. A read model needs `DeadLetter`.
+
     The link's metadata is JSON with the fields `listener`, `error` (its type) and `reason` (its text, which may quote
     the event's data). Only a `GroupListener` accepts `Park()` without a stream: the group parks the event.
     """
@@ -40,6 +42,16 @@ class Park:
 
 
 @dataclass(frozen=True, slots=True)
+class DeadLetter:
+    """Put the event into a table of the store, in the transaction that moves the checkpoint, and continue.
+
+    Later events with the same key wait behind it, and other keys go on. The listener retries each key in order: when it
+    starts or takes over, with a growing delay, and after `Listener.retry_dead_letters`. Each event is still applied
+    exactly once. It needs one of this library's stores in PostgreSQL or SQLite. See `docs/dead-letters.md`.
+    """
+
+
+@dataclass(frozen=True, slots=True)
 class Retry:
     """Call the handler again up to `times` times, then do what `then` says. None raises the error.
 
@@ -49,7 +61,7 @@ class Retry:
     times: int = 3
     backoff: float = 0.1
     max_backoff: float = 30.0
-    then: Skip | Stop | Park | None = None
+    then: Skip | Stop | Park | DeadLetter | None = None
 
     def __post_init__(self) -> None:
         check_integer("times", self.times, 1, wanted="1 or more")
@@ -57,8 +69,8 @@ class Retry:
             # Released programs may pass the class.
             if cast("object", self.then) is policy:
                 object.__setattr__(self, "then", policy())
-        if not isinstance(self.then, Skip | Stop | Park | None):
-            refuse("then", "Skip(), Park(…), Stop() or None", self.then)
+        if not isinstance(self.then, Skip | Stop | Park | DeadLetter | None):
+            refuse("then", "DeadLetter(), Skip(), Park(…), Stop() or None", self.then)
         if not 0 <= self.backoff <= self.max_backoff:
             refuse("backoff", f"between 0 and max_backoff ({self.max_backoff!r} seconds)", self.backoff)
 
@@ -67,11 +79,11 @@ class Retry:
         return next(backoff(self.backoff, self.max_backoff, skip=attempt))
 
 
-OnError: TypeAlias = Retry | Skip | Stop | Park | None
+OnError: TypeAlias = Retry | Skip | Stop | Park | DeadLetter | None
 """The policy for an event whose handler raised an exception. None ends the listener with that exception."""
 
 
-def last_resort(on_error: OnError) -> Skip | Stop | Park | None:
+def last_resort(on_error: OnError) -> Skip | Stop | Park | DeadLetter | None:
     """Return the policy that applies after all retries."""
     return on_error.then if isinstance(on_error, Retry) else on_error
 

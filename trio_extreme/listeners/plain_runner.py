@@ -20,12 +20,16 @@ import trio
 
 from trio_extreme.checkpoints.base import CheckpointMoved, Checkpoints, DatabaseUnavailable
 from trio_extreme.checkpoints.sql.driver_store import lock_timeout_of
+from trio_extreme.checkpoints.sql.store import own_session
 from trio_extreme.listeners.control import Control
+from trio_extreme.listeners.dead_letters.monitor import LOOKING, Monitor
+from trio_extreme.listeners.dead_letters.queues import KeyQueues
 from trio_extreme.listeners.delivery import Delivery
 from trio_extreme.listeners.handlers import Handler, call_handler
 from trio_extreme.listeners.lag import Lag
 from trio_extreme.listeners.progress import is_before
 from trio_extreme.listeners.reaching import Waiter
+from trio_extreme.listeners.resets import ResetWatch
 from trio_extreme.listeners.runner import DATABASE_DELAY, SEARCH_DELAY, Look, Replay, Runner
 from trio_extreme.listeners.source import Frontier, ServerLoss, Source
 from trio_extreme.listeners.status import ListenerState, ListenerStatus, Rate
@@ -63,15 +67,19 @@ class PlainRunner(Runner):
         checkpoints: Checkpoints,
         delivery: Delivery,
         *,
+        monitor: Monitor,
+        queues: KeyQueues | None,
         standby: bool,
         caught_up: Callable[[], Awaitable[object]] | None,
     ) -> None:
         self.handler, self.progress, self.delivery = delivery.handler, delivery.handler.progress, delivery
-        super().__init__(source, control, self.progress.waits, self.progress.waiters)
+        super().__init__(source, control, monitor, self.progress.waits, self.progress.waiters)
         self.checkpoints, self.standby, self.caught_up = checkpoints, standby, caught_up
         #: The subscription has handed out all stored events. The state is LIVE once they are handled too.
         self.has_all_stored = False
         self.rate = Rate()
+        self._queues = queues
+        self._resets = ResetWatch(source, self.waits.who, partial(setattr, self.handler, "last_error"))
         self.lag = Lag(source, self.progress, delivery)
         self.backlog, self._watch_lag = self.lag.backlog, self.lag.watch
         # `reached` has waited in vain for it to be started.
@@ -97,6 +105,8 @@ class PlainRunner(Runner):
             per_second=self.rate.per_second(handled),
             errors=self.handler.errors,
             stalled_since=self.waits.stalled_since,
+            dead_letters=self.monitor.entries,
+            dead_letter_seconds=self.monitor.oldest_seconds,
         )
 
     def runs_handlers(self, task: trio.lowlevel.Task) -> bool:
@@ -112,6 +122,8 @@ class PlainRunner(Runner):
     async def _reset(self, clear: Callable[[Any], Awaitable[object]]) -> None:
         assert isinstance(self.progress, TransactionalProgress)
         await self.progress.reset(self.source.rebuilt, clear)
+        if self._queues is not None:
+            self._queues.note_cleared()
 
     # --- reached
 
@@ -228,6 +240,7 @@ class PlainRunner(Runner):
 
     def _end(self) -> None:
         self.control.state, self._task = ListenerState.STOPPED, None
+        self._release_queues()
         self.progress.end()
         self.control.set_idle()
 
@@ -251,6 +264,7 @@ class PlainRunner(Runner):
                 if not lag.is_quiet or self.waiters.heap or trio.current_time() >= load_at:
                     await self.progress.load(self.source.before_start)
                     load_at = trio.current_time() + _QUIET_LOAD_DELAY
+                await self._count_dead_letters()
                 self._wait_for_other_replica()
                 lag.is_standby = True
                 if not self.waiters.heap:
@@ -276,9 +290,34 @@ class PlainRunner(Runner):
     def _wait_for_other_replica(self) -> None:
         if self.control.state is not ListenerState.WAITING:
             logger.info("listener %r waits while another replica works", self.progress.name)
+        self._release_queues()
         self.control.state = ListenerState.WAITING
         self.control.set_idle()
         self.control.report_started()
+
+    # --- the dead letters
+
+    async def _load_dead_letters(self) -> None:
+        store = self.monitor.store
+        if store is None or (session := own_session(store, self.progress.name)) is None:
+            return
+        with self.waits.of(LOOKING):
+            if self._queues is not None:
+                await self.monitor.prepare(session)
+            await self.monitor.check(session)
+            if self._queues is not None:
+                await self._queues.load(session)
+
+    async def _count_dead_letters(self) -> None:
+        monitor = self.monitor
+        if monitor.has_policy and monitor.store and (session := own_session(monitor.store, self.progress.name)):
+            with self.waits.of(LOOKING):
+                is_known = monitor.summary is not None and self.control.state is ListenerState.WAITING
+                await (monitor.poll(session) if is_known else monitor.prepare(session))
+
+    def _release_queues(self) -> None:
+        if self._queues is not None:
+            self._queues.release()
 
     # --- the checkpoint
 
@@ -315,6 +354,7 @@ class PlainRunner(Runner):
             # Stored at once: the next process would find another end.
             self.progress.start_after(await self.source.find_end(self.waits.who))
             await self.progress.store()
+        await self._load_dead_letters()
 
     async def _store_last_checkpoint(self) -> None:
         # Raising would hide the exception that ends the listener.
@@ -382,9 +422,14 @@ class PlainRunner(Runner):
                             with stop_signal.waiting() as progress.waiting:
                                 await trio.sleep_forever()
                             continue
+                    deadline = progress.deadline
+                    if self._queues is not None:
+                        await self._queues.work()
+                        if self.has_all_stored:
+                            deadline = min(self._queues.due, self.monitor.poll_at)
                     items: Sequence[Any] = ()
                     lag.is_receiving = True
-                    with stop_signal.waiting(progress.deadline) as progress.waiting:
+                    with stop_signal.waiting(deadline) as progress.waiting:
                         items = await (events.next_list_with_notices() if self.has_all_stored else self._read(events))
                     lag.stop_receiving()
                     if items:
@@ -418,7 +463,9 @@ class PlainRunner(Runner):
         notice = items[0]
         if not isinstance(notice, Notice):
             self.lag.receive(items, is_live=self.has_all_stored)
-            await self.delivery.deliver(items)
+            if self._resets.is_needed:
+                await self._resets.check(items, self.progress.checkpoint)
+            await (self.delivery.deliver(items) if self._queues is None else self._queues.deliver(self.delivery, items))
             self.rate.sample(self.progress.handled)
             return
         if isinstance(notice, Checkpoint):

@@ -13,9 +13,12 @@ from typing import Any, TypeAlias
 import trio
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
+from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable
+from trio_extreme.checkpoints.sql.session import Access, session_in
 from trio_extreme.errors import DropReason, SubscriptionDropped
 from trio_extreme.listeners.control import Control
-from trio_extreme.listeners.handlers import Handler
+from trio_extreme.listeners.dead_letters.monitor import Monitor
+from trio_extreme.listeners.handlers import Handler, call_handler
 from trio_extreme.listeners.lag import Backlog
 from trio_extreme.listeners.reaching import Waiter, Waiters
 from trio_extreme.listeners.retry_logging import Outage, log_further_error
@@ -48,8 +51,9 @@ class Runner(ABC):
     #: Keeps the lag in `status` up to date, for ever.
     _watch_lag: Callable[[], Awaitable[None]]
 
-    def __init__(self, source: Source, control: Control, waits: Waits, waiters: Waiters) -> None:
+    def __init__(self, source: Source, control: Control, monitor: Monitor, waits: Waits, waiters: Waiters) -> None:
         self.source = source
+        self.monitor = monitor
         self.control = control
         self.waits = waits
         self.waiters = waiters
@@ -62,6 +66,7 @@ class Runner(ABC):
         """Work until the listener ends. After the database was lost, start again from the stored checkpoint."""
         self.control.task_status, self.has_run = task_status, True
         outage, log_further = Outage(self.waits.who, "its database"), partial(log_further_error, self.waits.who)
+        self.monitor.summary = None
         self._begin()
         self.waiters.note_news()
         try:
@@ -114,7 +119,13 @@ class Runner(ABC):
             await self.control.until_idle()
             async with self.waits.watched():
                 with self.waits.of("rebuild(): its function clear, or a lock that its transaction needs"):
-                    await self._reset(clear)
+                    await self._reset(partial(self._clear, clear))
+            self.monitor.note_cleared()
+
+    async def _clear(self, clear: Callable[[Any], Awaitable[object]], db: object) -> None:
+        if isinstance(db, Access) and self.monitor.store is not None:
+            await DeadLetterTable(session_in(db)).clear()
+        await call_handler(clear, db, argument="clear")
 
     async def _search(self, own: Waiter) -> None:
         """Find out what is reached, for all waiters, until this one is done."""

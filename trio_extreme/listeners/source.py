@@ -11,7 +11,7 @@ import trio
 
 from trio_extreme.checkpoints.texts import BEFORE_FIRST
 from trio_extreme.client.connection import Connection
-from trio_extreme.errors import InvalidArgument, StreamNotFound, refuse
+from trio_extreme.errors import EventNotFound, InvalidArgument, StreamDeleted, StreamNotFound, refuse
 from trio_extreme.listeners.handlers import STOP
 from trio_extreme.listeners.retry_logging import Outage, logger
 from trio_extreme.listeners.status import ListenerState
@@ -126,6 +126,30 @@ class Source:
                     continue
                 if item.checkpoint > last or await handle(item) is STOP or item.checkpoint == last:
                     break
+
+    async def read_at(self, checkpoint: int | Position, *, require_master: bool) -> Event | None:
+        """Return the event with this checkpoint as the subscription has delivered it, or None if it is gone."""
+        options: dict[str, Any] = {"resolve_links": self.resolves_links, "require_master": require_master}
+        if not isinstance(checkpoint, Position):
+            return await self.read_record(self.stream, checkpoint, **options)
+        reader = self.conn.read_all(start=checkpoint, count=1, credentials=self._credentials, **options)
+        found = [event async for event in reader if event.position == checkpoint]
+        return found[0] if found else None
+
+    async def read_record(
+        self, stream: str, number: int, *, resolve_links: bool = False, require_master: bool = False
+    ) -> Event | None:
+        """Return an event of any stream, or None if it is gone."""
+        try:
+            return await self.conn.read_event(
+                stream,
+                number,
+                resolve_links=resolve_links,
+                require_master=require_master,
+                credentials=self._credentials,
+            )
+        except (EventNotFound, StreamNotFound, StreamDeleted):
+            return None
 
     async def find_end(self, who: str) -> int | Position:
         """Return the checkpoint of the last event. `who` waits for a server that is offline."""

@@ -60,13 +60,16 @@ class ListenerStatus:
     - `lag_events`: the number of events that are left. In the log they are counted only while the status is read, so it
       can be too low. It is None while the listener is catching up at speed
     - `lag_seconds`: the age of the oldest event that is left, or 0 if there is none
-    - `last_error`: the last exception that the handler raised, or the last `DatabaseUnavailable`
+    - `last_error`: the last exception that the handler raised, the last `DatabaseUnavailable`, or a
+      `CheckpointError` for a full dead-letter queue or the reset of a projection
     - `handled`, `errors`: the events handled, and the calls of the handler that failed, since the listener was created
     - `per_second`: the events handled per second, over the last ten seconds
     - `stalled_since`: when the oldest wait began that has lasted for a minute, as for a handler that hangs or keeps
       failing, in UTC; None if there is none. A WARNING says what it waits for
     - `partitions`: with `partitions=`, the status of each. `place` and the lag are then those of the slowest one, in
       any replica, and the other fields are about the partitions of this replica
+    - `dead_letters`, `dead_letter_seconds`: with `DeadLetter`, the number of entries in all partitions, and the age of
+      the oldest or 0. They are None without that policy, and until the listener has connected to its store
 
     The end and the lag are None if they are not known, as without a server. A listener that is stuck, paused or waiting
     asks the server for them every second.
@@ -83,6 +86,8 @@ class ListenerStatus:
     errors: int = 0
     stalled_since: datetime | None = None
     partitions: tuple[PartitionStatus, ...] = ()
+    dead_letters: int | None = None
+    dead_letter_seconds: float | None = None
 
 
 class Rate:

@@ -98,7 +98,7 @@ class TransactionalProgress(Progress):
             # First, so that a replica's transaction either has ended or has to wait.
             former = await self._store.replace(db, self.name, text)
             refuse_partitions(former or "", f"checkpoint {self.name!r} of {self._store}")
-            await call_handler(clear, db, argument="clear")
+            await clear(db)
         self._resets += 1
         self._set_stored(text, checkpoint)
 

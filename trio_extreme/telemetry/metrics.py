@@ -38,6 +38,8 @@ class _Instruments:
         creators: list[tuple[Callable[..., object], str, str, str]] = [
             (gauge, "lag_events", "{event}", "Events that are left to handle"),
             (gauge, "lag_seconds", "s", "Age of the oldest event that is left to handle"),
+            (gauge, "dead_letters", "{event}", "Entries in the dead-letter queue"),
+            (gauge, "dead_letter_seconds", "s", "Age of the oldest entry in the dead-letter queue"),
             (counter, "handled", "{event}", "Events that were handled"),
             (counter, "errors", "{error}", "Calls of the handler that failed"),
         ]
@@ -70,7 +72,7 @@ _instruments: WeakKeyDictionary[MeterProvider, _Instruments] = WeakKeyDictionary
 
 
 def observe(listener: Observable, *, meter_provider: MeterProvider | None = None) -> None:
-    """Report a listener's state, lag, handled events and errors as metrics, for as long as the listener exists.
+    """Report a listener's state, lag, dead letters, handled events and errors as metrics, for as long as it exists.
 
     `meter_provider` is the global one by default. A later listener with the same name takes the place of this one.
     """

@@ -14,7 +14,7 @@ from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.drivers.base import Connection, Status
 from trio_extreme.checkpoints.sql.errors import IN_FAILED_TRANSACTION, Cause, classify, code_of, first_line, leaves_of
 from trio_extreme.checkpoints.sql.postgres.tables import Memory
-from trio_extreme.checkpoints.sql.session import OWN_TRANSACTION, Session, State
+from trio_extreme.checkpoints.sql.session import OWN_TRANSACTION, Session
 from trio_extreme.checkpoints.sql.statements import BY_DIALECT, MYSQL, MYSQL_NAME_AS_HEX, OTHER, Result
 from trio_extreme.checkpoints.sql.watchdog import cut_if_silent
 from trio_extreme.errors import CheckpointError
@@ -49,10 +49,6 @@ class DriverSession(Session):
     @property
     def is_lost(self) -> bool:
         return self.connection.is_lost
-
-    async def query(self, sql: str, *parameters: object) -> list[tuple[Any, ...]]:
-        """Run a statement of the store's own, and return its rows. In a transaction's block it is part of that."""
-        return await self.run_own(self._query, sql, parameters)
 
     async def try_statement(self, harmless_code: str, sql: str, *parameters: object) -> None:
         """Run a statement outside a transaction, and ignore the error with this code."""
@@ -152,11 +148,6 @@ class DriverSession(Session):
         except self.driver_error as error:
             if code_of(error) != harmless_code:
                 raise
-
-    def _query(self, sql: str, parameters: tuple[object, ...]) -> list[tuple[Any, ...]]:
-        if self._state is State.ENTERED:
-            self._begin_once()
-        return self.connection.fetch(sql, *parameters)
 
     def _call(self, function: Callable[[Any], T]) -> T:
         result = function(self.connection.driver)

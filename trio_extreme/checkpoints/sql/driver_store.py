@@ -30,7 +30,7 @@ _RELEASE_TIME = 2.0
 """Seconds in which the server releases the lock of a process that has just ended."""
 _RETRY_DELAY = 0.1
 
-_NOT_PICKLED = ("_database", "_holders", "_standbys", "_memories")
+_NOT_PICKLED = ("_database", "_dialect", "_holders", "_standbys", "_memories")
 
 
 def _is_schema_name(schema: object) -> bool:
@@ -62,6 +62,7 @@ class DriverStore(SqlCheckpoints[Db]):
             refuse("schema", "None, unless the database is PostgreSQL", schema)
         super().__init__()
         self._address, self._schema, self._timeout, self._pool_size = address, schema, timeout, pool_size
+        self._dialect = self._database.dialect
         self._memories: dict[str, Memory] = {}
 
     def __repr__(self) -> str:

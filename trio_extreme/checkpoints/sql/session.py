@@ -119,6 +119,12 @@ class SqlTransaction(Access):
 Db = TypeVar("Db", bound=Access)
 
 
+def session_in(db: object) -> Session:
+    """Return the session of a transaction's block."""
+    assert isinstance(db, Access)
+    return db._open_session()  # noqa: SLF001 - no part of the interface
+
+
 class Session(ABC):
     """A connection for one name. Its plain methods block, and run in a thread, one at a time."""
 
@@ -131,6 +137,8 @@ class Session(ABC):
         self.known: str | None = None
         #: The table of checkpoints, as a statement with parameters names it.
         self.table: str = TABLE_NAME
+        #: The task that has opened it.
+        self.opener = trio.lowlevel.current_task()
         self._store = store
         # A handler can have several tasks that use the transaction.
         self._lock = trio.Lock()
@@ -154,6 +162,21 @@ class Session(ABC):
     async def replace(self, name: str, checkpoint: str) -> str | None:
         """Lock a checkpoint and write it, in the open transaction. Return the one that was stored before."""
         return await self.run_own(self._replace, name, checkpoint)
+
+    async def lock_checkpoint(self, name: str) -> None:
+        """Lock a checkpoint that exists, in the open transaction."""
+        await self.execute(self._format(self.statements.lock), name)
+
+    async def execute(self, sql: str, *parameters: object) -> Result:
+        """Run a statement of the store's own. In a transaction's block it is part of that."""
+        return await self.run_own(self._execute_own, sql, parameters)
+
+    async def query(self, sql: str, *parameters: object) -> list[tuple[Any, ...]]:
+        return (await self.execute(sql, *parameters)).rows
+
+    async def create_table(self, sql: str) -> None:
+        """Create a further table of the store's own, outside a transaction."""
+        await self.execute(sql)
 
     def open_transaction(self, move: Move | None) -> AbstractAsyncContextManager[Any]:
         """Open a transaction, whose value is the handler's `db`."""
@@ -236,6 +259,11 @@ class Session(ABC):
             return move.old
         self.known = self._select_own()
         return self.known
+
+    def _execute_own(self, sql: str, parameters: tuple[object, ...]) -> Result:
+        if self._state is State.ENTERED:
+            self._begin_once()
+        return self._execute(sql, *parameters)
 
     def _begin_and_call(self, function: Callable[[Any], T]) -> T:
         self._begin_once()

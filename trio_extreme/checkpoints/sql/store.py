@@ -5,6 +5,9 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from typing import Any, TypeGuard
+
+import trio
 
 from trio_extreme.checkpoints.sql.session import Db, Move, Session
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
@@ -14,6 +17,8 @@ class SqlCheckpoints(TransactionalCheckpoints[Db]):
     """A store that opens a connection for each listener, and commits only through the one that holds the name."""
 
     _transaction_class: type[Db]
+    #: The kind of database, as SQLAlchemy and Django name it.
+    _dialect: str
 
     def __init__(self) -> None:
         self._holders: dict[str, Session] = {}
@@ -88,3 +93,18 @@ class SqlCheckpoints(TransactionalCheckpoints[Db]):
     @abstractmethod
     def _open(self, name: str) -> AbstractAsyncContextManager[Session]:
         """Return a context manager that connects, creates the tables, and loads the checkpoint."""
+
+
+def can_keep_dead_letters(store: object) -> TypeGuard[SqlCheckpoints[Any]]:
+    return isinstance(store, SqlCheckpoints) and store._dialect in ("postgresql", "sqlite")  # noqa: SLF001
+
+
+def open_session(store: SqlCheckpoints[Any], name: str) -> AbstractAsyncContextManager[Session]:
+    """Return a context manager for a new connection to the database, without any lock."""
+    return store._open(name)  # noqa: SLF001 - no part of the interface
+
+
+def own_session(store: SqlCheckpoints[Any], name: str) -> Session | None:
+    """Return the session with which the current task holds a name, or stands by for it."""
+    task, sessions = trio.lowlevel.current_task(), [*store._holders.values(), *store._standbys]  # noqa: SLF001
+    return next((each for each in sessions if each.name == name and each.opener is task), None)

@@ -20,7 +20,7 @@ async def cut_if_silent(connection: Connection) -> None:
 
 
 async def _answers(database: Database) -> bool:
-    with trio.move_on_after(database.timeout):
+    with trio.move_on_after(database.timeout):  # noqa: ASYNC912 - connecting is a cancel point
         try:
             await (await database.connect()).close()
         except CheckpointError as error:

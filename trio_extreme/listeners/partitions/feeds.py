@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 
 import trio
 
+from trio_extreme.listeners.resets import ResetWatch
 from trio_extreme.listeners.source import Source
 from trio_extreme.listeners.stalls import Waits
 from trio_extreme.model.events import Event
@@ -144,6 +145,7 @@ class Feeds:
         *,
         max_events: int,
         waits: Waits,
+        resets: ResetWatch,
         on_answer: Callable[[], None],
     ) -> None:
         #: No event after this checkpoint is taken. It is set while the partitions are being aligned.
@@ -153,6 +155,7 @@ class Feeds:
         self._partition_of = partition_of
         self._max_events = max_events
         self._waits = waits
+        self._resets = resets
         self._on_answer = on_answer
         self._queues: set[Queue] = set()
         # Tuples, because any thread may read them.
@@ -241,6 +244,8 @@ class Feeds:
                 else:
                     items = await events.next_list_with_notices()
                 before = feed.position
+                if self._resets.is_needed and not isinstance(items[0], Notice):
+                    await self._resets.check(items, before)
                 self._receive(feed, items)
                 # The next wait may be long, and the items keep their whole page in memory.
                 del items

@@ -13,6 +13,8 @@ from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.checkpoints.texts import filter_mark, to_text
 from trio_extreme.errors import InvalidArgument, refuse
 from trio_extreme.listeners.control import StopSignal
+from trio_extreme.listeners.dead_letters.monitor import Monitor
+from trio_extreme.listeners.dead_letters.queues import KeyQueues
 from trio_extreme.listeners.delivery import Delivery
 from trio_extreme.listeners.parking import is_parked_by
 from trio_extreme.listeners.partitions.layouts import (
@@ -49,8 +51,9 @@ class Options:
     key_version: str
     connections: int
     batch: int | None
+    monitor: Monitor
     #: Returns the delivery that calls the handler for one partition.
-    make_delivery: Callable[[TransactionalProgress, StopSignal], Delivery]
+    make_delivery: Callable[[TransactionalProgress, StopSignal, KeyQueues | None], Delivery]
 
     @property
     def layout(self) -> Layout:
@@ -80,8 +83,12 @@ class Options:
 
     def router(self, layout: Layout) -> Callable[[Event], int]:
         """Return the function that gives an event's partition in a layout that suits the key."""
-        default = stream_of if layout.key_version == FORMER_DEFAULT_KEY else entity_of
-        return partial(partition_of, key=default if self.key is None else self._own_key, partitions=layout.partitions)
+        return partial(partition_of, key=self.key_in(layout), partitions=layout.partitions)
+
+    def key_in(self, layout: Layout) -> Callable[[Event], object]:
+        if self.key is not None:
+            return self._own_key
+        return stream_of if layout.key_version == FORMER_DEFAULT_KEY else entity_of
 
     def _own_key(self, event: Event) -> object:
         assert self.key is not None

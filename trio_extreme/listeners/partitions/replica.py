@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import trio
@@ -22,6 +23,7 @@ from trio_extreme.listeners.partitions.rebalancing import Census, Plan, plan
 from trio_extreme.listeners.partitions.rows import needing_table
 from trio_extreme.listeners.partitions.status import View
 from trio_extreme.listeners.partitions.worker import PartitionRow, Worker, pass_foreign_events
+from trio_extreme.listeners.resets import ResetWatch
 from trio_extreme.listeners.retry_logging import Outage, log_further_error
 from trio_extreme.listeners.source import ServerLoss
 from trio_extreme.listeners.stalls import Waits
@@ -58,6 +60,7 @@ class Replica:
         self._loss = ServerLoss(options.source, options.timeout)
         self._on_progress = on_progress
         self._nursery: trio.Nursery
+        self._resets = ResetWatch(options.source, waits.who, partial(setattr, self.view, "last_error"))
         self._alignment = Alignment()
         self._has_warned_of_deadlock = self._has_warned_of_key = False
         # The wait that the last step found, for the log.
@@ -88,6 +91,11 @@ class Replica:
 
     async def _take_part(self) -> None:
         self._obstacle = "its database to answer"
+        monitor = self._options.monitor
+        if monitor.has_policy:
+            await monitor.prepare(self._session)
+        # Before the others hear of this replica's key, and change the layout for it.
+        await monitor.check(self._session)
         await self._locks.announce()
         while True:
             await self._join()
@@ -99,6 +107,7 @@ class Replica:
     async def _join(self) -> None:
         while not await self._locks.try_join():
             await self.view.watch.look()
+            await self._options.monitor.poll(self._session)
             self._obstacle = "the replica without partitions to end" if self.view.has_lag else None
             self.set_state(ListenerState.WAITING, is_quiet=True)
             self._control.report_started()
@@ -140,6 +149,7 @@ class Replica:
                     else:
                         settled = await self._step()
                 await pass_foreign_events(self.view.workers.values(), self._session)
+                await self._options.monitor.poll(self._session)
             with trio.move_on_after(_INTERVAL if settled is None else _SETTLED_FACTOR * _INTERVAL):
                 await self._control.changed.wait()
 
@@ -217,6 +227,7 @@ class Replica:
             router,
             max_events=max_events,
             waits=self.waits,
+            resets=self._resets,
             on_answer=self._control.report_started,
         )
         view.feeds = layout, feeds

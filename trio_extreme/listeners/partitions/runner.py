@@ -13,7 +13,7 @@ from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.sql.driver_store import pool_of
 from trio_extreme.checkpoints.texts import BEFORE_FIRST
 from trio_extreme.listeners.control import Control
-from trio_extreme.listeners.handlers import Handler, call_handler
+from trio_extreme.listeners.handlers import Handler
 from trio_extreme.listeners.partitions.layouts import Stored
 from trio_extreme.listeners.partitions.options import Options
 from trio_extreme.listeners.partitions.replica import Replica
@@ -35,7 +35,7 @@ class PartitionedRunner(Runner):
     """Runs a listener with partitions."""
 
     def __init__(self, options: Options, control: Control) -> None:
-        super().__init__(options.source, control, Waits(f"listener {options.name!r}"), Waiters())
+        super().__init__(options.source, control, options.monitor, Waits(f"listener {options.name!r}"), Waiters())
         self._options = options
         self._replica = Replica(options, control, self.waits, self.waiters.note_news)
         self._view = self._replica.view
@@ -105,7 +105,7 @@ class PartitionedRunner(Runner):
             async with pool.reserve(), options.open_session() as session, session.open_transaction(None) as db:
                 # First, so that each partition's transaction either has ended or has to wait.
                 await replace_rows(session, options.rows_at(self.source.rebuilt))
-                await call_handler(clear, db, argument="clear")
+                await clear(db)
 
     # --- reached
 

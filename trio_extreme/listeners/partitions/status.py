@@ -179,6 +179,8 @@ class View:
             per_second=self._rate.per_second(handled),
             errors=self._errors + sum(worker.handler.errors for worker in workers),
             stalled_since=min(filter(None, stalls), default=None),
+            dead_letters=self._options.monitor.entries,
+            dead_letter_seconds=self._options.monitor.oldest_seconds,
             partitions=tuple(
                 self._status_of(number, each, by_number.get(number)) for number, each in enumerate(places)
             ),

@@ -17,6 +17,8 @@ from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.checkpoints.sql.session import Move
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
 from trio_extreme.listeners.control import StopSignal
+from trio_extreme.listeners.dead_letters.monitor import LOOKING
+from trio_extreme.listeners.dead_letters.queues import KeyQueues
 from trio_extreme.listeners.partitions.feeds import Feeds, Queue, index_after
 from trio_extreme.listeners.partitions.layouts import Layout, Stored, row_name
 from trio_extreme.listeners.partitions.options import Options
@@ -89,7 +91,10 @@ class Worker:
         self.layout, self.number = row.layout, row.number
         self.stop_signal = StopSignal()
         self.progress = row.new_progress()
-        self._delivery = row.options.make_delivery(self.progress, self.stop_signal)
+        options, self._queues, self._is_retrying = row.options, None, False
+        if options.monitor.has_policy:
+            self._queues = KeyQueues(options.monitor, options.source, self.progress, options.key_in(row.layout))
+        self._delivery = options.make_delivery(self.progress, self.stop_signal, self._queues)
         self.handler = self._delivery.handler
         self.task: trio.lowlevel.Task | None = None
         #: When it was asked to leave.
@@ -145,6 +150,13 @@ class Worker:
 
     async def run(self) -> None:
         self.task = trio.lowlevel.current_task()
+        try:
+            await self._run()
+        finally:
+            if self._queues is not None:
+                self._queues.release()
+
+    async def _run(self) -> None:
         progress = self.progress
         outage, stored = Outage(progress.waits.who, "its database"), None
         async with progress.waits.watched():
@@ -170,6 +182,10 @@ class Worker:
         await progress.load(None)
         if is_first and self.number == 0:
             progress.warn_of_other_filter()
+        with progress.waits.of(LOOKING):
+            await self._row.options.monitor.check(self._row.main)
+            if self._queues is not None:
+                await self._queues.load(self._row.main, self.number, self.layout.partitions)
         self._is_offline = False
         try:
             with (
@@ -194,21 +210,34 @@ class Worker:
             if self._passing is not None:
                 await self._passing.wait()
                 continue
+            if self._queues is not None and trio.current_time() >= self._queues.due:
+                await self._retry(self._queues)
             if self._row.options.batch and 0 < queue.count < self._most:
                 await self._gather(queue)
             self._events = self._feeds.take(queue, self._most)
             if self._events:
-                await self._delivery.deliver(self._events)
+                if self._queues is None:
+                    await self._delivery.deliver(self._events)
+                else:
+                    await self._queues.deliver(self._delivery, self._events)
                 self._moved_at = trio.current_time()
                 self._on_progress()
                 continue
-            with self.stop_signal.waiting():
+            with self.stop_signal.waiting(inf if self._queues is None else self._queues.due) as self.progress.waiting:
                 await queue.arrival.park()
         while self._passing is not None:
             await self._passing.wait()
         await self.progress.store()
         # The next owner then has less to read.
         await pass_foreign_events([self], self._row.main, idle_time=0)
+
+    async def _retry(self, queues: KeyQueues) -> None:
+        # The row must not be moved meanwhile: the transactions expect its text.
+        self._is_retrying = True
+        try:
+            await queues.work()
+        finally:
+            self._is_retrying = False
 
     async def _gather(self, queue: Queue) -> None:
         """Wait a moment for a full batch. A page of stored events has only a few for each partition."""
@@ -219,7 +248,7 @@ class Worker:
     def _next_without_event(self, idle_time: float) -> Any:
         """Return the checkpoint to which it can move because no event before it is its own, or None."""
         queue, limit = self._queue, self._feeds.limit
-        if queue is None or queue.count or self._left() or self._passing is not None:
+        if queue is None or queue.count or self._left() or self._passing is not None or self._is_retrying:
             return None
         if self.progress.stored != self.progress.checkpoint or trio.current_time() < self._moved_at + idle_time:
             return None

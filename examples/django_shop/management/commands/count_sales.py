@@ -8,7 +8,7 @@ from django.db.models import F
 
 from examples.django_shop.events import conn
 from examples.django_shop.models import Sales
-from trio_extreme import Event, blocking
+from trio_extreme import DeadLetter, Event, blocking
 from trio_extreme.checkpoints.django import DjangoCheckpoints
 
 
@@ -25,7 +25,9 @@ class Command(BaseCommand):
     help = "Keep the table of sales up to date."
 
     def handle(self, **_options: object) -> None:
-        listener = blocking.Listener(conn, "orders", count, checkpoints=DjangoCheckpoints(), standby=True, batch=500)
+        listener = blocking.Listener(
+            conn, "orders", count, checkpoints=DjangoCheckpoints(), standby=True, batch=500, on_error=DeadLetter()
+        )
         with blocking.CancelScope() as scope:
             signal.signal(signal.SIGTERM, lambda *_: scope.cancel())
             listener.run()

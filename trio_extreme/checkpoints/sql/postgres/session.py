@@ -36,6 +36,7 @@ from trio_extreme.checkpoints.sql.statements import (
     POSTGRES_OVERWRITE_MANY,
     POSTGRES_SERIALIZABLE,
     POSTGRES_SWAP_UNLOCKED,
+    Result,
 )
 from trio_extreme.checkpoints.transactional import StalePlan
 from trio_extreme.errors import CheckpointError
@@ -115,6 +116,9 @@ class PostgresSession(DriverSession):
 
     async def try_lock(self) -> bool:
         return await self.locks.try_take(self.key_of(self.name))
+
+    async def create_table(self, sql: str) -> None:
+        await self.run_own(tables.create_further, self.connection, self._table, sql)
 
     async def adopt(self, connection: Connection) -> PostgresSession:
         """Prepare a new connection for the pool, or close it. The pool has to send its heartbeats."""
@@ -259,6 +263,10 @@ class PostgresSession(DriverSession):
             if code_of(error) in (NO_TABLE, _NO_KEY):
                 raise tables.replaced(self.connection, self._table) from error
             raise
+
+    def _execute_own(self, sql: str, parameters: tuple[object, ...]) -> Result:
+        with self._needing_table():
+            return super()._execute_own(sql, parameters)
 
     def _select_own(self) -> str | None:
         with self._needing_table():

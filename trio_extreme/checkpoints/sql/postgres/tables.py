@@ -133,6 +133,14 @@ def prepare_further(connection: Connection, table: Table, schema: str | None, se
         ) from error
 
 
+def create_further(connection: Connection, table: Table, sql: str) -> None:
+    """Create another table beside that of the checkpoints, unless a restore is about to."""
+    with read_committed(connection):
+        connection.execute(_LOCK_SETUP, lock_key("setup"))
+        check_table(connection, table)
+        connection.execute(sql)
+
+
 def isolation_level(connection: Connection) -> str:
     """Return the level that the handlers' transactions have."""
     with _transaction(connection):

@@ -1,0 +1,303 @@
+"""`DeadLetter` on a real PostgreSQL: with partitions, replicas, roles and restores, and with each driver."""
+
+import threading
+from functools import partial
+
+import pytest
+import trio
+
+from tests.checkpoints.drivers import DRIVERS, Alchemy, Django, inserting, replicas
+from tests.checkpoints.models import SqliteModel, blocks_of, until
+from tests.checkpoints.test_drivers import settings
+from tests.faces.using import AIO, BLOCKING, write
+from tests.listeners.dead_letters import SETUP, TABLE, Bank, entries_of
+from tests.listeners.partitioned import rows, until_shared
+from tests.sessions.steps import GRPC, TCP
+from tests.support.listening import running
+from tests.support.postgres import PASSWORD, query
+from trio_extreme import CheckpointError, DeadLetter, InvalidArgument, ListenerState, PostgresCheckpoints, blocking
+from trio_extreme.checkpoints.sql.dead_letters import CREATE
+from trio_extreme.embedded import open_node
+from trio_extreme.listeners.dead_letters import monitor, queues
+
+__all__ = ["settings"]
+
+pytestmark = pytest.mark.postgres
+
+A = "account-a"
+QUEUE_OF_A = [(A, 1, "KeyError"), (A, 2, None)]
+MANY = range(24)
+
+
+@pytest.fixture
+def version():
+    return TCP
+
+
+@pytest.fixture
+async def node(version):
+    async with open_node(port=None, version=version) as opened:
+        yield opened
+
+
+@pytest.fixture
+def bank(conn, dsn, monkeypatch):
+    monkeypatch.setattr(monitor, "_POLL_INTERVAL", 0.2)
+    return Bank(conn, partial(PostgresCheckpoints, dsn, setup=SETUP), partial(query, dsn))
+
+
+@pytest.fixture
+def no_backoff(monkeypatch):
+    """After a failure, a key is retried only at a takeover or on request."""
+    monkeypatch.setattr(queues, "_FIRST_DELAY", 300)
+
+
+async def fill(bank, **options):
+    """Run a listener until it has `QUEUE_OF_A`."""
+    bank.bad = {(A, 1)}
+    await bank.write()
+    async with running(listener := bank.listener(**options)):
+        await bank.catch_up(listener)
+    assert await entries_of(listener) == QUEUE_OF_A
+
+
+@pytest.mark.parametrize("version", [TCP, GRPC])
+@pytest.mark.usefixtures("no_backoff")
+async def test_two_replicas_share_the_queue_and_only_the_owner_of_a_key_retries_it(bank, version):
+    bank.bad = {(f"account-{number}", 1) for number in MANY[::2]}
+    first, second = (bank.listener(bank.handlers, partitions=4, batch=10) for _ in range(2))
+    async with running(first), running(second):
+        await until_shared([first, second], 2, 2)
+        await bank.write(MANY)
+        await bank.catch_up(first)
+        assert bank.booked() == bank.but(**{str(number): [0] for number in MANY[::2]})
+        await until(lambda: first.status.dead_letters == second.status.dead_letters == 24)
+        failures = len(bank.failures)
+        await first.retry_dead_letters()
+        await until(lambda: len(bank.failures) >= failures + 12)
+        await trio.sleep(1)
+        assert len(bank.failures) == failures + 12
+        (entry, *_) = await second.dead_letters()
+        assert await second.discard_dead_letters([entry]) == 1
+        bank.written[entry.stream].remove(1)
+        await until(lambda: bank.booked()[entry.stream] == [0, 2])
+        bank.bad.clear()
+        await second.retry_dead_letters()
+        await bank.until_whole(first)
+
+
+async def test_the_key_of_the_partitions_is_that_of_the_queues(bank):
+    bank.bad = {(A, 0)}
+    await bank.write("abc", rounds=1)
+    async with running(listener := bank.listener(partitions=2, key=lambda event: int(event.stream < "account-c"))):
+        await bank.catch_up(listener)
+        assert await entries_of(listener) == [(A, 0, "KeyError"), ("account-b", 0, None)]
+    assert bank.booked() == {"account-c": [0]}
+
+
+async def test_entries_survive_changes_of_the_number_of_partitions(bank, dsn):
+    bank.bad = {(f"account-{number}", 0) for number in MANY[::2]}
+    for partitions in None, 5, 3, 1:
+        async with running(listener := bank.listener(partitions=partitions)):
+            await bank.write(MANY, rounds=1)
+            await until(lambda: len(rows(dsn)) == (partitions or 1))  # noqa: B023 - it is called at once
+            await bank.write(MANY, rounds=1)
+            await bank.catch_up(listener)
+        assert bank.booked() == bank.but(**{str(number): [] for number in MANY[::2]})
+    bank.bad.clear()
+    async with running(listener := bank.listener(partitions=7)):
+        await bank.until_whole(listener)
+
+
+@pytest.mark.parametrize("remedy", ["discard", "rebuild"])
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        (
+            {"key": lambda event: event.number, "key_version": 2},
+            r"has key_version='2', but its dead letters .* 'stream.2'",
+        ),
+        ({"on_error": None}, r"has no DeadLetter\(\) in on_error"),
+    ],
+)
+async def test_another_key_or_no_policy_is_rejected_until_the_queue_is_empty(bank, dsn, options, message, remedy):
+    await fill(bank, partitions=1)
+    before, listener = rows(dsn), bank.listener(partitions=2, **options)
+    with pytest.raises(CheckpointError, match=message):
+        await listener.run()
+    assert rows(dsn) == before
+    bank.bad.clear()
+    if remedy == "discard":
+        await listener.discard_dead_letters(await listener.dead_letters())
+        bank.written[A] = [0]
+    else:
+        await listener.rebuild(bank.clear)
+    async with running(listener):
+        await bank.catch_up(listener)
+    assert {stream: sorted(numbers) for stream, numbers in bank.booked().items()} == bank.written
+
+
+async def test_a_replica_without_the_policy_looks_when_it_takes_a_partition_over(bank):
+    old, new = bank.listener(partitions=1, on_error=None), bank.listener(partitions=1)
+    with pytest.RaisesGroup(pytest.RaisesExc(CheckpointError, match="has no DeadLetter")):
+        async with trio.open_nursery() as nursery, running(new):
+            await nursery.start(old.run)
+            bank.bad = {(A, 1)}
+            await bank.write()
+            await bank.catch_up(new)
+
+
+async def test_the_limit_is_for_all_partitions_together(bank, monkeypatch):
+    monkeypatch.setattr(monitor, "MAX_ENTRIES", 10)
+    bank.bad = {(f"account-{number}", 0) for number in MANY}
+    await bank.write(MANY)
+    async with running(listener := bank.listener(partitions=4)):
+        await until(lambda: sum("is full" in str(each.last_error) for each in listener.status.partitions) == 4)
+        assert 10 <= len(await listener.dead_letters()) < 10 + 4
+        bank.bad.clear()
+        await bank.until_whole(listener)
+
+
+@pytest.mark.parametrize("partitions", [None, 1])
+@pytest.mark.usefixtures("no_backoff")
+async def test_a_timeout_makes_no_entry_and_in_a_retry_holds_up_no_other_key(bank, partitions):
+    async def handle(event, db):
+        if event.stream == A or (event.stream == "account-d" and not timeouts.count("account-d")):
+            timeouts.append(event.stream)
+            await db.execute("SET LOCAL statement_timeout = 10")
+            await db.execute("SELECT pg_sleep(5)")
+        await bank.book(event, db)
+
+    timeouts = []
+    await fill(bank, partitions=partitions)
+    await bank.write("bd")
+    async with running(listener := bank.listener(handle, partitions=partitions)):
+        await bank.catch_up(listener)
+    assert (timeouts, await entries_of(listener)) == ([A, "account-d"], QUEUE_OF_A)
+    assert bank.booked() == bank.but(a=[0])
+
+
+@pytest.mark.parametrize("partitions", [None, 4])
+async def test_discarding_waits_for_the_transaction_of_the_partition(bank, partitions):
+    async def handle(event, db):
+        await bank.book(event, db)
+        is_retrying.set()
+        await trio.sleep(0.5)
+
+    await fill(bank, partitions=partitions)
+    bank.bad, is_retrying = set(), trio.Event()
+    entries = await bank.listener().dead_letters()
+    async with running(listener := bank.listener(handle, partitions=partitions)):
+        await is_retrying.wait()
+        discarded = await listener.discard_dead_letters(entries)
+        await until(lambda: listener.status.dead_letters == 0)
+    assert discarded < 2
+    assert bank.booked()[A] == [0, 1, 2][: 3 - discarded]
+
+
+async def test_a_deferred_constraint_makes_an_entry_and_fails_its_retry(bank):
+    bank.query(f"{SETUP}; ALTER TABLE booked ADD CONSTRAINT once UNIQUE (stream, number) INITIALLY DEFERRED")
+    bank.query(f"INSERT INTO booked VALUES (0, '{A}', 1)")  # noqa: S608 - a constant
+    await bank.write()
+    async with running(listener := bank.listener(bank.handlers, batch=100)):
+        await until(lambda: listener.status.errors >= 3)
+        assert await entries_of(listener) == [(A, 1, "UniqueViolation"), (A, 2, None)]
+        bank.query("DELETE FROM booked WHERE turn = 0")
+        await bank.until_whole(listener)
+
+
+@pytest.mark.parametrize("level", ["repeatable read", "serializable"])
+async def test_it_works_at_stricter_isolation_levels(bank, dsn, level):
+    setup = f"{SETUP}; SET default_transaction_isolation = '{level}'"
+    bank.store = partial(PostgresCheckpoints, dsn, setup=setup)
+    bank.bad = {(f"account-{number}", 1) for number in MANY[::4]}
+    await bank.write(MANY)
+    async with running(listener := bank.listener(partitions=4)):
+        await bank.catch_up(listener)
+        assert len(await listener.dead_letters()) == 12
+        bank.bad.clear()
+        await bank.until_whole(listener)
+
+
+@pytest.mark.parametrize("partitions", [None, 2])
+async def test_a_dropped_table_is_waited_for_and_not_created_again(bank, partitions):
+    await fill(bank, partitions=partitions)
+    async with running(listener := bank.listener(partitions=partitions)):
+        bank.query(f"ALTER TABLE {TABLE} RENAME TO saved")
+        await until(lambda: f"the table {TABLE} of" in str(listener.status.last_error))
+        assert listener.status.state is ListenerState.OFFLINE
+        bank.bad.clear()
+        await bank.write()
+        bank.query(f"ALTER TABLE saved RENAME TO {TABLE}")
+        await bank.until_whole(listener)
+
+
+async def test_a_role_that_owns_nothing_needs_only_what_the_manual_grants(bank, dsn):
+    (manual,) = [block for block in blocks_of("dead-letters", "sql") if "CREATE TABLE" in block]
+    words = "".join(CREATE.format(table=f"people.{TABLE}").replace("IF NOT EXISTS", "").split())
+    assert words in "".join(manual.split())
+    bank.query(f"DROP ROLE IF EXISTS shop; CREATE ROLE shop LOGIN PASSWORD '{PASSWORD}'; {SETUP}")
+    bank.query("DROP SCHEMA IF EXISTS people CASCADE")
+    bank.query(next(block for block in blocks_of("postgres", "sql") if "GRANT" in block))
+    bank.query("GRANT USAGE ON SCHEMA public TO shop; GRANT INSERT ON booked TO shop")
+    bank.store = partial(PostgresCheckpoints, f"{dsn}?user=shop", schema="people")
+    try:
+        with pytest.raises(CheckpointError, match="permission denied") as raised:
+            await bank.listener().run()
+        assert "docs/dead-letters.md" in raised.value.__notes__[0]
+        bank.query(manual)
+        await fill(bank, partitions=2)
+        bank.bad.clear()
+        async with running(listener := bank.listener(partitions=2)):
+            await until(lambda: bank.booked() == bank.written)
+        bank.query(f"REVOKE ALL ON people.{TABLE} FROM shop")
+        async with running(listener := bank.listener(name="other", on_error=None)):
+            await bank.catch_up(listener)
+    finally:
+        bank.query("DROP SCHEMA people CASCADE; DROP OWNED BY shop; DROP ROLE shop")
+
+
+IN_SQLITE = {"aiosqlite": Alchemy(AIO, "aiosqlite"), "pysqlite": Alchemy(BLOCKING, "pysqlite"), "django": Django()}
+
+
+@pytest.mark.parametrize(
+    ("database", "name", "options"),
+    [
+        *(
+            ("postgres", name, options)
+            for name in DRIVERS
+            for options in ({"standby": True}, {"partitions": 2, "batch": 4})
+        ),
+        *(("sqlite", name, {"batch": 4}) for name in IN_SQLITE),
+    ],
+    ids=str,
+)
+@pytest.mark.usefixtures("no_backoff")
+def test_each_driver_adds_lists_discards_and_retries(database, name, options, *, settings, dsn, path, monkeypatch):
+    async def handle(event, db):
+        await inserting(driver)(event, db)
+        if event.number in (3, 5) and not is_fixed.is_set():
+            await driver.execute(db, "SELECT * FROM missing")
+
+    monkeypatch.setattr(monitor, "_POLL_INTERVAL", 0.2)
+    driver, is_fixed = (DRIVERS if database == "postgres" else IN_SQLITE)[name], threading.Event()
+    ask = partial(query, dsn) if database == "postgres" else SqliteModel(path).query
+    ask("CREATE TABLE seen (number INTEGER)")
+    write(settings, 10)
+    with replicas(driver, settings, dsn if database == "postgres" else f"sqlite:///{path}") as start:
+        replica = start(handle, on_error=DeadLetter(), **options)
+        replica.until_at(9)
+        entries = replica.call("dead_letters")
+        assert [(entry.number, entry.error is None) for entry in entries] == [(n, n > 3) for n in range(3, 10)]
+        assert replica.call("discard_dead_letters", entries[:1]) == 1
+        replica.until(lambda: replica.status.dead_letters == 5)
+        is_fixed.set()
+        replica.call("retry_dead_letters")
+        replica.until(lambda: replica.status.dead_letters == 0)
+    assert ask("SELECT number FROM seen") == [(number,) for number in range(10) if number != 3]
+
+
+def test_a_store_in_mysql_rejects_the_policy(settings):
+    store = Alchemy(BLOCKING, "pymysql").store("mysql://127.0.0.1/shop")
+    with pytest.raises(InvalidArgument, match="with one of these two databases; with this SqlAlchemyCheckpoints"):
+        blocking.Listener(blocking.open_connection(settings), "people", print, checkpoints=store, on_error=DeadLetter())

@@ -1,0 +1,166 @@
+"""The table of dead letters, beside the table of checkpoints. It is stored data: format 1.
+
+A row is an event that a listener's checkpoint has passed without applying it. The rows of one key, in the order of
+their checkpoints, are that key's queue. Its *head* is the first row whose event is not gone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
+
+from trio_extreme.checkpoints.sql.session import Session
+from trio_extreme.checkpoints.sql.statements import SQLITE, TABLE_NAME, Result
+from trio_extreme.model.values import Position
+
+DEAD_LETTERS: Final = "trio_extreme_dead_letters"
+
+CREATE: Final = """CREATE TABLE IF NOT EXISTS {table} (
+    listener TEXT NOT NULL, key_hash TEXT NOT NULL, checkpoint BIGINT NOT NULL, prepare_position BIGINT NOT NULL,
+    key_version TEXT NOT NULL, stream TEXT NOT NULL, event_number BIGINT NOT NULL, event_id TEXT NOT NULL,
+    added DOUBLE PRECISION NOT NULL, error TEXT, is_gone INTEGER NOT NULL, requests INTEGER NOT NULL,
+    PRIMARY KEY (listener, key_hash, checkpoint, prepare_position)
+)"""
+
+_COLUMNS = (
+    "key_hash, checkpoint, prepare_position, key_version, stream, event_number, event_id, added, error, is_gone, "
+    "requests"
+)
+_SELECT = "SELECT " + _COLUMNS + " FROM {table} AS entry WHERE listener = %s"  # noqa: S608 - constants
+_IN_ORDER = " ORDER BY checkpoint, prepare_position"
+_OF_KEY = " AND key_hash = %s"
+_IS_ROW = _OF_KEY + " AND checkpoint = %s AND prepare_position = %s"
+_IS_HEAD = """ AND is_gone = 0 AND (checkpoint, prepare_position) = (
+    SELECT checkpoint, prepare_position FROM {table} WHERE listener = entry.listener AND key_hash = entry.key_hash
+    AND is_gone = 0 ORDER BY checkpoint, prepare_position LIMIT 1
+)"""
+_IN_PARTITION = " AND mod(CAST(key_hash AS numeric), CAST(%s AS integer)) = CAST(%s AS integer)"
+_DELETE = "DELETE FROM {table} AS entry WHERE listener = %s"
+_UPDATE = "UPDATE {table} SET error = %s, is_gone = %s WHERE listener = %s"
+_REQUEST = "UPDATE {table} AS entry SET requests = requests + 1 WHERE listener = %s"
+_SUMMARY = "SELECT count(*), min(added), max(added), sum(requests) FROM {table} WHERE listener = %s"
+
+_IN_STREAM = -1
+"""The `prepare_position` of a checkpoint that is an event number."""
+
+_ROWS_PER_INSERT = 80
+"""Older versions of SQLite allow 999 parameters."""
+
+
+class Row(NamedTuple):
+    """One dead letter."""
+
+    key: int
+    checkpoint: Any
+    key_version: str
+    stream: str
+    number: int
+    id: str
+    #: In seconds since 1970.
+    added: float
+    error: str | None = None
+    is_gone: bool = False
+    #: How often a retry was requested while it was the head.
+    requests: int = 0
+
+
+class Summary(NamedTuple):
+    """The totals of a listener's rows. They change with every new row, removal and request."""
+
+    entries: int = 0
+    oldest: float | None = None
+    newest: float | None = None
+    requests: int | None = None
+
+
+class DeadLetterTable:
+    """The rows of a session's listener. In a transaction's block, the statements are part of that transaction."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._name = session.table.removesuffix(TABLE_NAME) + DEAD_LETTERS
+
+    async def exists(self) -> bool:
+        """Return whether there is a table that this role may read."""
+        if self._session.statements is SQLITE:
+            sql = "SELECT count(*) FROM sqlite_master WHERE name = %s"
+        else:
+            sql = "SELECT has_table_privilege(to_regclass(%s), 'SELECT')"
+        ((found,),) = await self._session.query(sql, self._name.replace("%%", "%"))
+        return bool(found)
+
+    async def create(self) -> None:
+        await self._session.create_table(CREATE.format(table=self._name))
+
+    async def summary(self) -> Summary:
+        return Summary(*(await self._run(_SUMMARY)).rows[0])
+
+    async def count(self) -> int:
+        """Return the number of rows, which is 0 without the table."""
+        return (await self.summary()).entries if await self.exists() else 0
+
+    async def key_versions(self) -> set[str]:
+        found = await self._run("SELECT DISTINCT key_version FROM {table} WHERE listener = %s")
+        return {version for (version,) in found.rows}
+
+    async def rows(self, partition: int = 0, partitions: int = 1) -> list[Row]:
+        """Return the rows of a partition, oldest first."""
+        if partitions == 1:
+            return await self._select(_IN_ORDER)
+        return await self._select(_IN_PARTITION + _IN_ORDER, partitions, partition)
+
+    async def heads(self) -> list[Row]:
+        return await self._select(_IS_HEAD)
+
+    async def head(self, key: int) -> Row | None:
+        found = await self._select(_OF_KEY + " AND is_gone = 0" + _IN_ORDER + " LIMIT 1", str(key))
+        return found[0] if found else None
+
+    async def add(self, rows: Sequence[Row]) -> None:
+        for start in range(0, len(rows), _ROWS_PER_INSERT):
+            values = [
+                (self._session.name, *_primary_key(row.key, row.checkpoint), *row[2:-2], 0, 0)
+                for row in rows[start : start + _ROWS_PER_INSERT]
+            ]
+            placeholders = ", ".join([f"({', '.join(['%s'] * len(values[0]))})"] * len(values))
+            sql = f"INSERT INTO {self._name} (listener, {_COLUMNS}) VALUES {placeholders}"  # noqa: S608 - constants
+            await self._session.execute(sql, *(value for each in values for value in each))
+
+    async def remove_head(self, row: Row) -> bool:
+        """Delete a row if it is still the head of its queue. Return whether it was."""
+        return (await self._run(_DELETE + _IS_ROW + _IS_HEAD, *_primary_key(row.key, row.checkpoint))).changed == 1
+
+    async def remove(self, key: int, checkpoint: int | Position) -> int:
+        """Delete a row, and return 1, or 0 if it was not there."""
+        return (await self._run(_DELETE + _IS_ROW, *_primary_key(key, checkpoint))).changed
+
+    async def clear(self) -> None:
+        # A listener that never had the policy may lack the table, or the right to delete from it.
+        if await self.count():
+            await self._run(_DELETE)
+
+    async def update(self, row: Row) -> None:
+        """Store the `error` and `is_gone` of a row."""
+        sql = (_UPDATE + _IS_ROW).format(table=self._name)
+        where = self._session.name, *_primary_key(row.key, row.checkpoint)
+        await self._session.execute(sql, row.error, int(row.is_gone), *where)
+
+    async def request_retry(self, key: int | None) -> None:
+        """Record a request at the head of one queue, or of all."""
+        sql = _REQUEST + _IS_HEAD
+        await (self._run(sql) if key is None else self._run(sql + _OF_KEY, str(key)))
+
+    async def _select(self, rest: str, *parameters: object) -> list[Row]:
+        return [
+            Row(int(key), first if prepare == _IN_STREAM else Position(first, prepare), *others)
+            for key, first, prepare, *others in (await self._run(_SELECT + rest, *parameters)).rows
+        ]
+
+    async def _run(self, sql: str, *parameters: object) -> Result:
+        return await self._session.execute(sql.format(table=self._name), self._session.name, *parameters)
+
+
+def _primary_key(key: int, checkpoint: int | Position) -> tuple[str, int, int]:
+    if isinstance(checkpoint, Position):
+        return str(key), checkpoint.commit, checkpoint.prepare
+    return str(key), checkpoint, _IN_STREAM

@@ -1,0 +1,1 @@
+"""The dead-letter queue of a listener with `DeadLetter()`."""

@@ -1,0 +1,78 @@
+"""Listing, retrying and discarding dead letters. Any replica can, on a connection of its own."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from uuid import UUID
+
+from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable, Row
+from trio_extreme.checkpoints.sql.session import Session
+from trio_extreme.errors import refuse
+from trio_extreme.listeners.partitions.layouts import row_name, split_layout
+from trio_extreme.model.values import Position
+
+
+@dataclass(frozen=True, slots=True)
+class DeadLetterEntry:
+    """An event in a listener's dead-letter queue.
+
+    - `checkpoint`: where the listener got the event
+    - `stream`, `number`, `id`: those of the event, not of a link to it
+    - `key_hash`: entries with the same value are retried in order
+    - `added`: when the entry was made, in UTC
+    - `error`: the class of its last error, or None if it only waits for an earlier entry
+    - `is_gone`: the server no longer has the event. The entry blocks nothing, and stays until you discard it
+    """
+
+    checkpoint: int | Position
+    stream: str
+    number: int
+    id: UUID
+    key_hash: int
+    added: datetime
+    error: str | None
+    is_gone: bool
+
+
+def check_entries(entries: Iterable[DeadLetterEntry]) -> list[DeadLetterEntry]:
+    given = list(entries) if isinstance(entries, Iterable) else None
+    if given is None or not all(isinstance(entry, DeadLetterEntry) for entry in given):
+        refuse("entries", "a list of entries from dead_letters()", entries)
+    return given
+
+
+async def list_entries(session: Session) -> list[DeadLetterEntry]:
+    table = DeadLetterTable(session)
+    return [_entry_of(row) for row in await table.rows()] if await table.exists() else []
+
+
+async def request_retry(session: Session, entries: list[DeadLetterEntry] | None) -> None:
+    table = DeadLetterTable(session)
+    if await table.exists():
+        for key in [None] if entries is None else {entry.key_hash for entry in entries}:
+            async with session.open_transaction(None):
+                await table.request_retry(key)
+
+
+async def discard(session: Session, entries: list[DeadLetterEntry]) -> int:
+    """Delete entries in one transaction, and return how many were still there."""
+    table = DeadLetterTable(session)
+    if not await table.exists():
+        return 0
+    text = await session.load()
+    async with session.open_transaction(None):
+        if text is not None:
+            partitions = split_layout(text)[0].partitions
+            # In the order in which a rebuild locks them.
+            for name in sorted({row_name(session.name, entry.key_hash % partitions) for entry in entries}):
+                await session.lock_checkpoint(name)
+        return sum([await table.remove(entry.key_hash, entry.checkpoint) for entry in entries])
+
+
+def _entry_of(row: Row) -> DeadLetterEntry:
+    added = datetime.fromtimestamp(row.added, UTC)
+    return DeadLetterEntry(
+        row.checkpoint, row.stream, row.number, UUID(row.id), row.key, added, row.error, bool(row.is_gone)
+    )

@@ -1,0 +1,170 @@
+"""One replica's view of all dead letters of its listener: the checks at a takeover, the totals, and the requests."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from math import inf
+from time import time
+from typing import TypeVar
+
+import trio
+
+from trio_extreme.checkpoints.base import DatabaseUnavailable
+from trio_extreme.checkpoints.sql.dead_letters import DEAD_LETTERS, DeadLetterTable, Row, Summary
+from trio_extreme.checkpoints.sql.session import Session
+from trio_extreme.checkpoints.sql.store import can_keep_dead_letters, open_session
+from trio_extreme.errors import CheckpointError, InvalidArgument
+from trio_extreme.listeners.stalls import Waits
+from trio_extreme.net.reminders import Reminder
+
+logger = logging.getLogger("trio_extreme.listeners")
+
+T = TypeVar("T")
+
+NEEDS_STORE = (
+    "DeadLetter() needs SqliteCheckpoints, PostgresCheckpoints, or the store for SQLAlchemy or Django with one of "
+    "these two databases"
+)
+
+LOOKING = "its store to look at the dead-letter queue"
+
+MAX_ENTRIES = 10_000
+"""A listener with this many entries, in all partitions together, adds no more."""
+
+_POLL_INTERVAL, _AFTER_CHANGE = 2.0, 0.25
+"""Seconds between two polls, and until the poll that follows a change by this replica."""
+
+_OTHER_REMEDIES = "; or else discard them, or call rebuild(), on a listener that is not started"
+
+
+class QueueFull(CheckpointError):
+    """A transaction was rolled back, because it would have added entries beyond the limit."""
+
+
+class Monitor:
+    """Watches the table for one listener. Without the policy, it only checks that no entry is left behind."""
+
+    def __init__(self, name: str, store: object, key_version: str, *, has_policy: bool) -> None:
+        #: None if the store cannot have dead letters.
+        self.store = store if can_keep_dead_letters(store) else None
+        self.key_version = key_version
+        self.has_policy = has_policy
+        #: The totals as they were seen last, or None. Any thread may read it.
+        self.summary: Summary | None = None
+        self.poll_at = -inf
+        #: Each gets the head of every queue, after the table has changed.
+        self.observers: set[Callable[[Mapping[int, Row]], None]] = set()
+        self._name = name
+        self._who = f"listener {name!r}"
+        self._polled: Summary | None = None
+        self._not_empty: Reminder | None = None
+        self._full: Reminder | None = None
+
+    @property
+    def entries(self) -> int | None:
+        return None if (summary := self.summary) is None else summary.entries
+
+    @property
+    def oldest_seconds(self) -> float | None:
+        if (summary := self.summary) is None:
+            return None
+        return max(0.0, time() - summary.oldest) if summary.entries and summary.oldest else 0.0
+
+    @property
+    def is_full(self) -> bool:
+        return (self.entries or 0) >= MAX_ENTRIES
+
+    async def prepare(self, session: Session) -> None:
+        """Create the table, unless this run has used one before: that would hide the loss of its entries."""
+        table = DeadLetterTable(session)
+        if not await table.exists():
+            if self.summary is not None:
+                raise DatabaseUnavailable(
+                    f"the table {DEAD_LETTERS} of {self.store} was dropped. The listener waits for a restore; to go "
+                    "on without one, call rebuild() and restart the program"
+                )
+            try:
+                await table.create()
+            except CheckpointError as error:
+                error.add_note(f"DeadLetter() needs the table {DEAD_LETTERS}: see docs/dead-letters.md")
+                raise
+        self.summary, self.poll_at = await table.summary(), -inf
+
+    async def check(self, session: Session) -> None:
+        """Raise `CheckpointError` if there are entries that later events would overtake in this replica."""
+        table = DeadLetterTable(session)
+        if not self.has_policy:
+            if entries := await table.count():
+                raise CheckpointError(
+                    f"{self._who} has no DeadLetter() in on_error, but {self.store} has dead letters for it "
+                    f"({entries:,}): run it with that policy until they are handled{_OTHER_REMEDIES}"
+                )
+        elif others := await table.key_versions() - {self.key_version}:
+            raise CheckpointError(
+                f"{self._who} has key_version={self.key_version!r}, but its dead letters in {self.store} have "
+                f"{min(others)!r}: run it with the former key until they are handled{_OTHER_REMEDIES}"
+            )
+
+    async def intervene(self, action: Callable[[Session], Awaitable[T]]) -> T:
+        """Look at the entries or change them, on a connection of its own."""
+        if self.store is None:
+            raise InvalidArgument(f"{self._who} has no dead letters: {NEEDS_STORE}")
+        waits = Waits(self._who)
+        async with waits.watched():
+            with waits.of("its store, or for a lock that its dead letters need"):
+                async with open_session(self.store, self._name) as session:
+                    result = await action(session)
+                    if self.summary is not None:
+                        self._note(await DeadLetterTable(session).summary())
+                    return result
+
+    async def poll(self, session: Session) -> None:
+        """Look for changes by other replicas, if that is due."""
+        if not self.has_policy or trio.current_time() < self.poll_at:
+            return
+        self.poll_at = trio.current_time() + _POLL_INTERVAL
+        table = DeadLetterTable(session)
+        self.summary = summary = await table.summary()
+        if not self.observers:
+            return
+        if summary != self._polled:
+            heads = {row.key: row for row in await table.heads()}
+            self._polled = summary
+            for observer in self.observers:
+                observer(heads)
+        if not summary.entries:
+            self._not_empty = self._full = None
+        elif self._not_empty is None:
+            self._not_empty = Reminder()
+        elif self._not_empty.take():
+            msg = "%s has dead letters (%d), of which the oldest has waited %.0f s"
+            logger.warning(msg, self._who, summary.entries, self.oldest_seconds)
+
+    async def add(self, session: Session, rows: list[Row]) -> None:
+        """Add entries in the open transaction. Raises `QueueFull`."""
+        table = DeadLetterTable(session)
+        self.summary = summary = await table.summary()
+        if self.is_full:
+            raise QueueFull(
+                f"the dead-letter queue of {self._who} is full ({summary.entries:,} entries), so it does not advance. "
+                "It keeps retrying: deploy a handler that accepts these events, or discard entries"
+            )
+        await table.add(rows)
+        self._note(summary._replace(entries=summary.entries + len(rows), oldest=summary.oldest or rows[0].added))
+
+    def note_removed(self) -> None:
+        if self.summary is not None:
+            self._note(self.summary._replace(entries=max(0, self.summary.entries - 1)))
+
+    def note_cleared(self) -> None:
+        if self.summary is not None:
+            self._note(Summary())
+
+    def report_full(self, error: QueueFull) -> None:
+        if self._full is None or self._full.take():
+            self._full = self._full or Reminder()
+            logger.error("%s", error)
+
+    def _note(self, estimate: Summary) -> None:
+        self.summary, self.poll_at = estimate, min(self.poll_at, trio.current_time() + _AFTER_CHANGE)
