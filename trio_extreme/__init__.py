@@ -48,6 +48,7 @@ from trio_extreme.errors import (
     StreamDeleted,
     StreamNotFound,
     SubscriptionDropped,
+    TemporaryError,
     TooManyConflicts,
     TooManyConsumers,
     TrioExtremeError,
@@ -64,6 +65,7 @@ from trio_extreme.listeners.group import GroupListener
 from trio_extreme.listeners.handlers import STOP, Handler, Handlers
 from trio_extreme.listeners.listener import Listener
 from trio_extreme.listeners.on_error import DeadLetter, OnError, Park, Retry, Skip, Stop
+from trio_extreme.listeners.service.running import RunningListeners, run_listeners
 from trio_extreme.listeners.status import ListenerState, ListenerStatus, PartitionStatus
 from trio_extreme.listeners.typed import TypedEvent
 from trio_extreme.model.appends import NewAppend
@@ -254,6 +256,7 @@ __all__ = [
     "RecordedEvent",
     "Redirected",
     "Retry",
+    "RunningListeners",
     "ScavengeResult",
     "ScavengeStatus",
     "ServerError",
@@ -272,6 +275,7 @@ __all__ = [
     "Subscription",
     "SubscriptionDropped",
     "SubscriptionStatistics",
+    "TemporaryError",
     "TooManyConflicts",
     "TooManyConsumers",
     "Transaction",
@@ -291,4 +295,5 @@ __all__ = [
     "open_admin",
     "open_connection",
     "open_copier",
+    "run_listeners",
 ]

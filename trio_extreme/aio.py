@@ -6,9 +6,12 @@ module has, and `docs/asyncio.md` how to use it.
 
 from __future__ import annotations
 
+from contextlib import AbstractAsyncContextManager
+
 from trio_extreme.checkpoints import Checkpoints, TransactionalCheckpoints
 from trio_extreme.faces.classes import Classes
 from trio_extreme.faces.on_asyncio import AsyncioCall
+from trio_extreme.faces.service import run_on_asyncio
 from trio_extreme.listeners.handlers import Handlers
 from trio_extreme.model.settings import Settings
 from trio_extreme.net.transport import Connect
@@ -29,6 +32,7 @@ __all__ = [
     "LogReader",
     "PersistentSubscription",
     "PostgresTransaction",
+    "RunningListeners",
     "SqliteTransaction",
     "StreamReader",
     "Subscription",
@@ -37,6 +41,7 @@ __all__ = [
     "WithNotices",
     "open_admin",
     "open_connection",
+    "run_listeners",
 ]
 
 _classes = Classes(AsyncioCall)
@@ -54,6 +59,7 @@ LiveSubscription = _classes["LiveSubscription"]
 LogReader = _classes["LogReader"]
 PersistentSubscription = _classes["PersistentSubscription"]
 PostgresTransaction = _classes["PostgresTransaction"]
+RunningListeners = _classes["RunningListeners"]
 SqliteTransaction = _classes["SqliteTransaction"]
 StreamReader = _classes["StreamReader"]
 Subscription = _classes["Subscription"]
@@ -76,3 +82,14 @@ def open_connection(settings: Settings | str, *, connect: Connect | None = None)
 def open_admin(settings: Settings | str, *, connect: Connect | None = None) -> Admin:
     """Return an `Admin` for `async with`, like `trio_extreme.open_admin`. It has a thread, as a connection has."""
     return _classes.open_admin(settings, connect)
+
+
+def run_listeners(
+    *listeners: Listener | GroupListener | FanoutListener, grace: float = 10.0
+) -> AbstractAsyncContextManager[RunningListeners]:
+    """Run listeners during an `async with` block, and stop them gracefully, as `trio_extreme.run_listeners` does.
+
+    Each listener has a task of its own. The first error of a listener cancels the task that has entered the block, and
+    is raised from the block.
+    """
+    return run_on_asyncio(_classes, listeners, grace)

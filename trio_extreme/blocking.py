@@ -6,10 +6,13 @@ this module has, and `docs/blocking.md` how to use it.
 
 from __future__ import annotations
 
+from contextlib import AbstractContextManager
+
 from trio_extreme.checkpoints import Checkpoints, TransactionalCheckpoints
 from trio_extreme.faces.cancel_scopes import CancelScope, fail_after, move_on_after
 from trio_extreme.faces.classes import Classes
 from trio_extreme.faces.on_threads import Handlers, ThreadCall
+from trio_extreme.faces.service import run_on_threads
 from trio_extreme.model.settings import Settings
 from trio_extreme.net.transport import Connect
 
@@ -30,6 +33,7 @@ __all__ = [
     "LogReader",
     "PersistentSubscription",
     "PostgresTransaction",
+    "RunningListeners",
     "SqliteTransaction",
     "StreamReader",
     "Subscription",
@@ -40,6 +44,7 @@ __all__ = [
     "move_on_after",
     "open_admin",
     "open_connection",
+    "run_listeners",
 ]
 
 _classes = Classes(ThreadCall)
@@ -57,6 +62,7 @@ LiveSubscription = _classes["LiveSubscription"]
 LogReader = _classes["LogReader"]
 PersistentSubscription = _classes["PersistentSubscription"]
 PostgresTransaction = _classes["PostgresTransaction"]
+RunningListeners = _classes["RunningListeners"]
 SqliteTransaction = _classes["SqliteTransaction"]
 StreamReader = _classes["StreamReader"]
 Subscription = _classes["Subscription"]
@@ -80,3 +86,14 @@ def open_connection(settings: Settings | str, *, connect: Connect | None = None)
 def open_admin(settings: Settings | str, *, connect: Connect | None = None) -> Admin:
     """Return an `Admin`, like `trio_extreme.open_admin`. It has a thread and needs no block, as a connection."""
     return _classes.open_admin(settings, connect)
+
+
+def run_listeners(
+    *listeners: Listener | GroupListener | FanoutListener, grace: float = 10.0
+) -> AbstractContextManager[RunningListeners]:
+    """Run listeners during a `with` block, and stop them gracefully, as `trio_extreme.run_listeners` does.
+
+    Each listener has a thread of its own. The first error of a listener cancels the block's calls of this library, such
+    as `running.wait()`, and is raised from the block. A handler that outlasts `grace` is waited for, with a WARNING.
+    """
+    return run_on_threads(_classes, listeners, grace)

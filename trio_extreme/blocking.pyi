@@ -1,5 +1,7 @@
 # Written by `python -m tests.faces.stubs` from the classes for Trio. Change those, not this file.
 
+# mypy: disable-error-code="overload-overlap"
+
 """The library for blocking code. Its classes have the methods of their namesakes in `trio_extreme`, without `await`.
 
 Events, settings, stores and errors are the same as on Trio: import them from `trio_extreme`. `blocking.pyi` shows what
@@ -9,7 +11,7 @@ this module has, and `docs/blocking.md` how to use it.
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
-from datetime import timedelta
+from datetime import datetime, timedelta
 from google.protobuf.message import Message
 from trio_extreme.admin.details import ProjectionDetails, UserDetails
 from trio_extreme.aggregates.commands import Decision
@@ -29,16 +31,18 @@ from trio_extreme.model.settings import Settings
 from trio_extreme.model.values import ANY, Credentials, DeleteResult, LogPlace, Position, START, ScavengeResult, StreamPlace, WriteResult
 from trio_extreme.net.transport import Connect
 from types import TracebackType
-from typing import Any, Concatenate, Generic, Literal, Protocol, Self, TypeVar, TypeVarTuple
+from typing import Any, Concatenate, Generic, Literal, Protocol, Self, TypeVar, TypeVarTuple, overload
 from uuid import UUID
 
-__all__ = ['Admin', 'Aggregates', 'Batches', 'CancelScope', 'CatchUpSubscription', 'ChangeIterator', 'Checkpoints', 'Connection', 'FanoutListener', 'GroupListener', 'Handlers', 'Listener', 'LiveSubscription', 'LogReader', 'PersistentSubscription', 'PostgresTransaction', 'SqliteTransaction', 'StreamReader', 'Subscription', 'Transaction', 'TransactionalCheckpoints', 'WithNotices', 'fail_after', 'move_on_after', 'open_admin', 'open_connection']
+__all__ = ['Admin', 'Aggregates', 'Batches', 'CancelScope', 'CatchUpSubscription', 'ChangeIterator', 'Checkpoints', 'Connection', 'FanoutListener', 'GroupListener', 'Handlers', 'Listener', 'LiveSubscription', 'LogReader', 'PersistentSubscription', 'PostgresTransaction', 'RunningListeners', 'SqliteTransaction', 'StreamReader', 'Subscription', 'Transaction', 'TransactionalCheckpoints', 'WithNotices', 'fail_after', 'move_on_after', 'open_admin', 'open_connection', 'run_listeners']
 
 _T = TypeVar('_T')
 _E_Event = TypeVar('_E_Event', bound=Event)
 _E_PushedEvent = TypeVar('_E_PushedEvent', bound=PushedEvent)
 _S = TypeVar('_S')
 _E = TypeVar('_E')
+_S2 = TypeVar('_S2')
+_E2 = TypeVar('_E2')
 _Handler = Callable[[Any], object] | Callable[[Any, Any], object]
 _Ts = TypeVarTuple('_Ts')
 _H_Callable = TypeVar('_H_Callable', bound=Callable[..., object])
@@ -847,13 +851,16 @@ class Aggregates(Generic[_S, _E]):
     def __init__(self, conn: Connection, types: EventTypes[_E], *, initial: Callable[[], _S], evolve: Callable[[_S, _E], _S], cache_size: int=0, whole_history: bool=True, immutable: bool=False, metadata: Callable[[], dict[str, Any] | None] | None=None) -> None:
         ...
 
-    def load(self, stream: str) -> tuple[_S, int]:
+    def load(self, stream: str, *, as_of: int | datetime | None=None) -> tuple[_S, int]:
         """Return the state of a stream and the number of its last event, which is NO_STREAM for a new stream.
 
         It waits for earlier commands of this object for the stream, except in the function of a command and in threads
         to which such a function has passed its context, as with `contextvars.copy_context().run`.
         It stores nothing. So, like any read, it may lag on a follower or during an
         election. Raises `HistoryIncomplete`, `StreamDeleted`, and the errors of `EventTypes.decode` and of a read.
+
+        With `as_of`, it returns an earlier state, without the cache. That is the state after the event with this number
+        (`EventNotFound` if there is none yet), or before the first event that the server wrote after this time.
         """
 
     def decide(self, stream: str, function: Callable[[_S], Iterable[_E]], *, id: str | UUID | None=None, expected: int=ANY, metadata: object=None, cause: RecordedEvent | None=None, purpose: str | None=None) -> Decision[_S, _E]:
@@ -879,7 +886,8 @@ class Aggregates(Generic[_S, _E]):
         you cancel it, the events may have been written or may still be: call it again with the same `id` or `cause`.
         """
 
-    def decide_with(self, stream: str, others: Sequence[tuple[Aggregates[Any, Any], str]], function: Callable[Concatenate[_S, ...], Sequence[Sequence[Any]]], *, id: str | UUID | None=None, expected: int=ANY, metadata: object=None, cause: RecordedEvent | None=None, purpose: str | None=None) -> list[Decision[Any, Any]]:
+    @overload
+    def decide_with(self, stream: str, others: Sequence[tuple[Aggregates[_S2, _E2], str]], function: Callable[[_S, _S2], tuple[Sequence[_E], Sequence[_E2]]], *, id: str | UUID | None=None, expected: int=ANY, metadata: object=None, cause: RecordedEvent | None=None, purpose: str | None=None) -> tuple[Decision[_S, _E], Decision[_S2, _E2]]:
         """Decide for a stream together with others, all or nothing, and return a result for each.
 
         `others` has pairs of an `Aggregates` of the same connection and a stream. `function` gets the state of each
@@ -894,6 +902,10 @@ class Aggregates(Generic[_S, _E]):
         metadata have the limits of `Connection.append_atomically`.
         """
 
+    @overload
+    def decide_with(self, stream: str, others: Sequence[tuple[Aggregates[Any, Any], str]], function: Callable[Concatenate[_S, ...], Sequence[Sequence[Any]]], *, id: str | UUID | None=None, expected: int=ANY, metadata: object=None, cause: RecordedEvent | None=None, purpose: str | None=None) -> list[Decision[Any, Any]]:
+        ...
+
 class Listener:
     """Calls `handle` for each event of a stream, in order, and remembers in `checkpoints` how far it has come.
 
@@ -901,7 +913,8 @@ class Listener:
     **at least once**: its checkpoint is stored after the handler has returned, so if the process dies between the two,
     the event is handled again. With a transactional store, such as `SqliteCheckpoints` and `PostgresCheckpoints`, it
     counts exactly once: the handler is `handle(event, db)`, and what it does with `db` is committed together with the
-    checkpoint. `docs/listeners.md`, `docs/stores.md` and `docs/replicas.md` have examples.
+    checkpoint. `docs/listeners.md`, `docs/stores.md` and `docs/replicas.md` have examples. A service
+    runs its listeners with `run_listeners`, which stops them gracefully.
 
     - `stream`: a stream, which may consist of links (`$ce-…`), or ALL, from which `filter` can choose
     - `handle`: a function, or `Handlers` with one for each event type. Returning STOP ends the listener
@@ -1079,9 +1092,12 @@ class FanoutListener:
     Call `run`. It continues after the connection was lost, and after the server's events came faster than it
     could handle them (`live_buffer_events`). In both cases events may be missing for good. Then a warning is logged,
     and `gap`, a function, is called before the next event. If `handle` returns STOP, it ends.
+
+    `filter` chooses events of ALL, as for `Connection.subscribe_all`. With it there are no gaps: the listener reads the
+    events that it has missed.
     """
 
-    def __init__(self, conn: Connection, stream: str, handle: Callable[[Any], object], *, gap: Callable[[], object] | None=None, resolve_links: bool | None=None, credentials: Credentials | None=None) -> None:
+    def __init__(self, conn: Connection, stream: str, handle: Callable[[Any], object], *, filter: Filter | None=None, gap: Callable[[], object] | None=None, resolve_links: bool | None=None, credentials: Credentials | None=None) -> None:
         ...
 
     @property
@@ -1096,6 +1112,35 @@ class FanoutListener:
         `Connection.subscribe_live` raises, the first time; and `StreamDeleted`. It can run any number of times, but
         only once at a time. Cancelling interrupts the handler.
         """
+
+class RunningListeners:
+    """The value of `run_listeners`. Any thread may read its properties."""
+
+    @property
+    def is_ready(self) -> bool:
+        """True while the server is connected and all listeners run.
+
+        Lag, dead letters and a lost database do not count: all replicas share them, and would leave service at once.
+        """
+
+    @property
+    def status(self) -> dict[str, Any]:
+        """JSON values for a health endpoint: `is_ready`, `is_connected`, and a list of the `listeners`.
+
+        Each has `name`, `state`, `lag_seconds`, `is_stalled`, `stuck_on` (the `stream` and `number` of an event, or
+        None), `last_error`, `dead_letters` and `partitions`. An error is only the name of its class, because its text
+        may quote an event.
+        """
+
+    def settle(self) -> None:
+        """Wait until each `Listener` has handled all events, including those that the handlers have caused.
+
+        It is meant for tests, because it ends only when nothing more is written. As for `Listener.reached`, dead
+        letters count as handled. It does not wait for groups, nor for the server's projections to write their links.
+        """
+
+    def wait(self) -> None:
+        """Wait until all listeners have ended, which is usually never: the body of a program that only listens."""
 
 class _Access:
     """The value of a transaction's block."""
@@ -1255,4 +1300,11 @@ def open_connection(settings: Settings | str, *, connect: Connect | None=None) -
     Without a block, the first call opens it and raises if that fails; the next call tries again. `close` ends it, but
     a program can exit without that. After that, or after a block, it can be entered again. After a fork, the child
     opens a connection of its own at its first call. Under gevent and eventlet, each call raises `RuntimeError`.
+    """
+
+def run_listeners(*listeners: Listener | GroupListener | FanoutListener, grace: float=10.0) -> AbstractContextManager[RunningListeners]:
+    """Run listeners during a `with` block, and stop them gracefully, as `trio_extreme.run_listeners` does.
+
+    Each listener has a thread of its own. The first error of a listener cancels the block's calls of this library, such
+    as `running.wait()`, and is raised from the block. A handler that outlasts `grace` is waited for, with a WARNING.
     """

@@ -35,6 +35,14 @@ def refuse(argument: str, wanted: str, value: object, remedy: str = "") -> NoRet
     raise InvalidArgument(f"{argument} must be {wanted}, not {value!r}{remedy and '; '}{remedy}") from None
 
 
+class TemporaryError(TrioExtremeError):
+    """Base of the errors that can pass, for which a web service answers 503.
+
+    They are `ConnectionLost`, `NotReady`, `OperationTimedOut`, `OutcomeUnknown` and `TooManyConflicts`. A change may
+    have been made all the same, so send a command again with the same `id`.
+    """
+
+
 class ConnectFailed(TrioExtremeError):
     """No connection could be opened. `attempts` has the error of each attempt, oldest first."""
 
@@ -43,7 +51,7 @@ class ConnectFailed(TrioExtremeError):
         self.attempts = tuple(attempts)
 
 
-class ConnectionLost(TrioExtremeError):
+class ConnectionLost(TemporaryError):
     """The connection broke twice before the same request was answered, or before the connection was ready.
 
     The request changes nothing on the server. It is not sent a third time, because it may be the cause.
@@ -58,14 +66,14 @@ class ConnectionClosed(TrioExtremeError):
     """The `async with` block of the connection has ended."""
 
 
-class OperationTimedOut(TrioExtremeError, TimeoutError):
+class OperationTimedOut(TemporaryError, TimeoutError):
     """No answer came within `operation_timeout`. Nothing was changed.
 
     The request changes nothing, or it was never sent, or each attempt was refused.
     """
 
 
-class OutcomeUnknown(TrioExtremeError):
+class OutcomeUnknown(TemporaryError):
     """A change was requested and no answer came, so the server may or may not have made it.
 
     `event_ids` has the ids of the events that it would have written. It is safe to append them again with the same ids
@@ -218,7 +226,7 @@ class HistoryIncomplete(TrioExtremeError):
         self.stream = stream
 
 
-class TooManyConflicts(TrioExtremeError):
+class TooManyConflicts(TemporaryError):
     """Others appended to `stream` during each of the `attempts` of a command. Nothing was written; send it again."""
 
     def __init__(self, stream: str, attempts: int) -> None:
@@ -232,6 +240,19 @@ def named(stream: str) -> str:
     if stream.startswith("$$"):
         return f"the metadata of stream {stream[2:]!r}"
     return f"stream {stream!r}" if stream else "the transaction's stream"
+
+
+_PROJECTIONS = {
+    "$ce-": "$by_category",
+    "$et-": "$by_event_type",
+    "$bc-": "$by_correlation_id",
+    "$category-": "$stream_by_category",
+}
+
+
+def projection_of(stream: str) -> str | None:
+    """Return the standard projection that writes a stream, if there is one."""
+    return "$streams" if stream == "$streams" else _PROJECTIONS.get("".join(stream.partition("-")[:2]))
 
 
 _UNMET = {
@@ -291,7 +312,14 @@ class StreamNotFound(ServerError):
     """
 
     def __init__(self, stream: str, last_number: int | None = None) -> None:
-        super().__init__(f"stream {stream!r} does not exist, or was deleted (softly: appending recreates it)")
+        if projection := projection_of(stream):
+            text = (
+                f"stream {stream!r} does not exist: either there are no such events, or the server's projection "
+                f"{projection}, which writes it, is not running"
+            )
+        else:
+            text = f"stream {stream!r} does not exist, or was deleted (softly: appending recreates it)"
+        super().__init__(text)
         self.stream = stream
         self.last_number = last_number
 
@@ -349,7 +377,7 @@ class BadRequest(ServerError):
     """The server could not decode the request, or an argument is out of range. The connection stays open."""
 
 
-class NotReady(ServerError):
+class NotReady(ServerError, TemporaryError):
     """The node was starting, stopping or electing a master until the deadline."""
 
 

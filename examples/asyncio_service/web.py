@@ -14,13 +14,12 @@ from sqlalchemy import exc, make_url
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from examples.service.accounts import PREFIX, TYPES, Deposited, Overdrawn, Withdrawn, book, evolve
-from examples.service.web import COMMAND_TIME, READ_MODEL_TIME, TEMPORARY, Account, Payment, try_again
-from trio_extreme import SubscriptionDropped, aio
+from examples.service.web import COMMAND_TIME, READ_MODEL_TIME, Account, Payment, try_again
+from trio_extreme import SubscriptionDropped, TemporaryError, aio
 
 from .balances import balance_of, make_listener
 
 logging.basicConfig(level=logging.INFO, format="%(levelname)s [%(process)d] %(name)s: %(message)s")
-logger = logging.getLogger(__name__)
 
 # Nothing connects before the lifespan begins.
 conn = aio.open_connection(os.environ["TRIO_EXTREME_URL"])
@@ -29,28 +28,21 @@ accounts = aio.Aggregates(conn, TYPES, initial=Decimal, evolve=evolve, cache_siz
 listener = make_listener(conn, engine)
 
 
-async def listen() -> None:
-    """Run the listener. If it fails, stop this worker, so that uvicorn or a supervisor starts another."""
-    try:
-        await listener.run()
-    except Exception:
-        # uvicorn would go on serving after an error in the lifespan, with a read model that stands still.
-        logger.exception("the listener has failed, so this worker stops")
-        signal.raise_signal(signal.SIGTERM)
-
-
 @asynccontextmanager
 async def lifespan(_app: FastAPI) -> AsyncIterator[None]:
-    """Keep the connection and the listener until the last request is answered. Commands need no database."""
-    async with conn, asyncio.TaskGroup() as tasks:
-        listening = tasks.create_task(listen())
-        yield
-        listening.cancel()
+    """Keep the connection and the listener until the last request is answered."""
+    try:
+        async with conn, aio.run_listeners(listener):
+            yield
+    except Exception:
+        # uvicorn would go on serving, with a read model that stands still.
+        signal.raise_signal(signal.SIGTERM)
+        raise
     await engine.dispose()
 
 
 app = FastAPI(lifespan=lifespan)
-for temporary in (*TEMPORARY, TimeoutError, exc.OperationalError, exc.TimeoutError):
+for temporary in (TemporaryError, TimeoutError, exc.OperationalError, exc.TimeoutError):
     app.add_exception_handler(temporary, try_again)
 
 

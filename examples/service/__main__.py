@@ -15,7 +15,7 @@ import trio
 from hypercorn.config import Config
 from hypercorn.trio import serve
 
-from trio_extreme import Settings, open_connection
+from trio_extreme import Settings, open_connection, run_listeners
 from trio_extreme.embedded import open_node
 
 from .balances import Balances
@@ -36,13 +36,11 @@ async def main() -> None:
         server: Settings | str | None = os.environ.get("TRIO_EXTREME_URL")
         if not server:
             server = (await stack.enter_async_context(open_node(path="events.db"))).settings
-        async with open_connection(server) as conn, trio.open_nursery() as nursery:
-            balances = Balances(conn, os.environ.get("DATABASE_URL") or "balances.db")
-            await nursery.start(balances.listener.run)
-            app: Any = make_app(conn, balances)
+        conn = await stack.enter_async_context(open_connection(server))
+        balances = Balances(conn, os.environ.get("DATABASE_URL") or "balances.db")
+        async with run_listeners(balances.listener) as running:
+            app: Any = make_app(conn, balances, running)
             await serve(app, config, shutdown_trigger=wait_for_signal)
-            # The last request is answered. Cancelling the listener frees its name for another replica.
-            nursery.cancel_scope.cancel()
 
 
 if __name__ == "__main__":

@@ -9,8 +9,7 @@ from fastapi import FastAPI, HTTPException, Path, Request
 from fastapi.responses import JSONResponse
 from pydantic import UUID4, BaseModel, Field
 
-import trio_extreme as te
-from trio_extreme import Aggregates, Connection, ListenerState
+from trio_extreme import Aggregates, Connection, RunningListeners, TemporaryError
 
 from .accounts import PREFIX, TYPES, Deposited, Overdrawn, Withdrawn, book, evolve
 from .balances import Balances, Unavailable
@@ -20,8 +19,6 @@ COMMAND_TIME = 5.0
 
 READ_MODEL_TIME = 2.0
 """Seconds for which the answer to a command waits until the read model shows it."""
-
-TEMPORARY = (te.ConnectionLost, te.NotReady, te.OperationTimedOut, te.OutcomeUnknown, te.TooManyConflicts)
 
 Account = Annotated[str, Path(pattern="^[a-z0-9]{1,40}$")]
 
@@ -33,11 +30,11 @@ class Payment(BaseModel):
     id: UUID4 = Field(default_factory=uuid4)
 
 
-def make_app(conn: Connection, balances: Balances) -> FastAPI:
+def make_app(conn: Connection, balances: Balances, running: RunningListeners) -> FastAPI:
     """Return the application. All requests share one connection."""
     app = FastAPI()
     accounts = Aggregates(conn, TYPES, initial=Decimal, evolve=evolve, cache_size=100_000)
-    for error in (*TEMPORARY, trio.TooSlowError, Unavailable):
+    for error in (TemporaryError, trio.TooSlowError, Unavailable):
         app.add_exception_handler(error, try_again)
 
     async def command(account: str, change: Deposited | Withdrawn, id: UUID) -> dict[str, UUID]:
@@ -67,11 +64,8 @@ def make_app(conn: Connection, balances: Balances) -> FastAPI:
 
     @app.get("/health")
     async def health() -> JSONResponse:
-        has_database, status = await balances.is_reachable(), balances.listener.status
-        # The lag is only reported: all replicas have the same, so they would all be taken out of service at once.
-        is_ready = conn.is_connected and has_database and status.state is not ListenerState.STOPPED
-        report = {"connected": conn.is_connected, "listener": status.state.value, "lag_seconds": status.lag_seconds}
-        return JSONResponse(report, 200 if is_ready else 503)
+        is_ready = running.is_ready and await balances.is_reachable()
+        return JSONResponse(running.status, 200 if is_ready else 503)
 
     return app
 

@@ -9,7 +9,7 @@ from typing import Annotated
 import uvicorn
 from fastapi import Body, FastAPI, Response
 
-from trio_extreme import ConnectionLost, NotReady, OperationTimedOut, OutcomeUnknown, StreamDeleted, TooManyConflicts
+from trio_extreme import StreamDeleted, TemporaryError
 
 from . import customers, domain
 from .orders import query, run, seats
@@ -19,8 +19,7 @@ HOLD = float(os.environ.get("HOLD_SECONDS", "600"))
 app = FastAPI()
 app.add_exception_handler(domain.Refused, lambda _, error: Response(str(error), 409))
 app.add_exception_handler(StreamDeleted, lambda *_: Response("the customer was erased", 410))
-for temporary in ConnectionLost, NotReady, OperationTimedOut, OutcomeUnknown, TooManyConflicts:
-    app.add_exception_handler(temporary, lambda *_: Response(status_code=503))
+app.add_exception_handler(TemporaryError, lambda *_: Response(status_code=503))
 
 
 @app.put("/seats/{seat}/orders/{order}", status_code=202)

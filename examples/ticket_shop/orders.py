@@ -65,10 +65,8 @@ workflow = listen(steps, checkpoints=FileCheckpoints("steps.json"), concurrency=
 
 async def run(serve: Callable[[], Awaitable[object]]) -> None:
     """Run the listeners and the loop beside `serve`, until that returns or one of them fails."""
-    async with conn, asyncio.TaskGroup() as tasks:
-        running = [tasks.create_task(workflow.run()), tasks.create_task(table.run())]
+    async with conn, aio.run_listeners(workflow, table), asyncio.TaskGroup() as tasks:
         await table.reached(await conn.head())
-        running.append(tasks.create_task(expire_holds()))
+        expiring = tasks.create_task(expire_holds())
         await serve()
-        for task in running:
-            task.cancel()
+        expiring.cancel()

@@ -16,7 +16,19 @@ import trio
 from playwright.sync_api import expect, sync_playwright
 
 from tests.cli.shell import Server, Subprocess
-from trio_extreme import Acl, DefaultAcl, NewEvent, PersistentSettings, StreamMetadata, open_admin, open_connection
+from trio_extreme import (
+    Acl,
+    DeadLetter,
+    DefaultAcl,
+    NewEvent,
+    PersistentSettings,
+    Retry,
+    SqliteCheckpoints,
+    StreamMetadata,
+    blocking,
+    open_admin,
+    open_connection,
+)
 from trio_extreme.embedded import User
 
 MARKUP = "<img src=x onerror=alert(1)>"
@@ -217,9 +229,9 @@ def fail(server, error="no such price"):
 
 
 @contextmanager
-def browsing(url):
+def browsing(url, *options):
     """Run `trio-extreme browse`, and yield the address of its page."""
-    with Subprocess("browse", url) as command:
+    with Subprocess("browse", url, *options) as command:
         yield re.search(r"http://\S+", command.wait_for("Ctrl-C"))[0]
 
 
@@ -405,3 +417,68 @@ def test_long_names_leave_room_for_the_numbers_of_a_group(page, server, width):
     open_view(page, server, "groups")
     expect(page.get_by_role("cell", name="≤ 1,000")).to_be_in_viewport(ratio=1)
     expect(page.get_by_role("columnheader", name="Consumers")).to_be_in_viewport(ratio=1)
+
+
+# --- listeners
+
+
+@pytest.mark.parametrize("width", [375, 1280])
+def test_listeners_link_to_their_failing_events(page, tmp_path, width):
+    def fail(event, db):
+        raise KeyError("card 4111")
+
+    path = tmp_path / "shop.db"
+    page.set_viewport_size({"width": width, "height": 720})
+    with running() as node, blocking.open_connection(node.admin_url) as conn:
+        conn.append(MARKUP, NewEvent("Returned"))
+        policies = {"balances": DeadLetter(), "rentals": Retry(10_000, max_backoff=1)}
+        store = SqliteCheckpoints(path)
+        made = [
+            blocking.Listener(conn, MARKUP, fail, checkpoints=store, name=n, on_error=p) for n, p in policies.items()
+        ]
+        path.touch()
+        with browsing(node.admin_url, "--sqlite", str(path)) as address:
+            page.goto(f"{address}#/listeners")
+            expect(page.locator("main")).to_contain_text("Listeners cannot be shown")
+            with blocking.run_listeners(*made):
+                expect(cells(page, "rentals")).to_contain_text(
+                    ["live, stalled", f"{MARKUP} #0", "KeyError"], timeout=20_000
+                )
+                expect(cells(page, "balances")).to_contain_text(["live", "KeyError", "1", f"{MARKUP} #0", "KeyError"])
+                page.screenshot(path=tmp_path / "listeners.png")
+                assert page.evaluate("document.documentElement.scrollWidth") <= width
+                assert page.locator("img").count() == 0
+            expect(cells(page, "balances").nth(1)).to_have_text("unknown", timeout=10_000)
+            page.get_by_role("link", name=f"{MARKUP} #0").click()
+            expect(page.locator("h1")).to_have_text("Returned")
+
+
+def test_without_a_database_the_page_says_how_to_see_listeners(page, server):
+    open_view(page, server, "listeners")
+    expect(page.locator("main")).to_contain_text("--postgres or --sqlite")
+
+
+def test_a_stream_of_parked_events_is_listed_with_the_class_of_each_error(page, server):
+    append(server, "wallet", NewEvent("Deposited"))
+    append(server, "parked-balances", NewEvent("$>", b"0@wallet", b'{"error": "KeyError", "reason": "zone"}'))
+    open_view(page, server, "streams")
+    page.get_by_role("link", name="parked-balances", exact=True).click()
+    expect(page.locator("summary em")).to_have_text("KeyError: zone")
+
+
+@pytest.mark.parametrize("projections", [False, True])
+def test_each_event_of_a_chain_of_causes_shows_the_whole_chain(page, projections):
+    chain = [NewEvent.json("Reserved", {})]
+    for kind in "Charged", "Confirmed":
+        chain.append(NewEvent.json(kind, {}, {"$correlationId": str(chain[0].id), "$causationId": str(chain[-1].id)}))
+    with running(version="5.0.11", projections=projections) as node, browsing(node.admin_url) as address:
+        for number, event in enumerate([*chain, NewEvent("Unrelated")]):
+            node.append(f"step-{number}", event)
+        for number in range(3):
+            page.goto(f"{address}#/event?name=step-{number}&number=0")
+            expect(page.locator(".causes [aria-current]")).to_contain_text(f"step-{number} #0")
+            expect(page.locator(".causes li")).to_contain_text(["step-0 #0", "step-1 #0", "step-2 #0"])
+            expect(page.locator(".causes path")).to_have_count(2)
+        page.goto(f"{address}#/event?name=step-3&number=0")
+        expect(page.locator("h1")).to_have_text("Unrelated")
+        expect(page.get_by_text("Correlated events")).to_be_hidden()

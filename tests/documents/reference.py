@@ -155,7 +155,7 @@ def summary(doc):
 
 
 def describe_face(module, introduction, own_names, described):
-    opening = ["open_connection", "open_admin"]
+    opening = ["open_connection", "open_admin", "run_listeners"]
     same = [f"`{name}`" for name in import_module(module).__all__ if name not in [*opening, *own_names]]
     yield f"## {module}"
     yield fill(f"{introduction} It has {', '.join(same)}, with the methods that are described for Trio.", 120)

@@ -101,14 +101,24 @@ def test_forked_workers_take_orders_and_the_command_counts_them(tmp_path, variab
     assert "Traceback" not in web.log
 
 
-def test_an_error_of_the_handler_rolls_back_and_ends_the_command(tmp_path, django, conn):
+def test_an_error_of_the_handler_makes_a_dead_letter(tmp_path, django, conn):
     migrate(django)
     conn.append("orders", NewEvent.json("OrderPlaced", {}))
     with django("count_sales") as command:
-        assert command.process.wait(TIMEOUT) == 1
-    assert "KeyError: 'item'" in command.log
+        command.until(lambda: "made a dead letter of" in command.log)
+        assert command.terminate() == 0
     with closing(sqlite3.connect(tmp_path / "shop.db")) as db:
-        assert db.execute(CHECKPOINTS).fetchall() == []
+        assert db.execute("SELECT error FROM trio_extreme_dead_letters").fetchall() == [("KeyError",)]
+
+
+def test_an_error_of_the_listener_ends_the_command(tmp_path, django, conn):
+    migrate(django)
+    with closing(sqlite3.connect(tmp_path / "shop.db", isolation_level=None)) as db:
+        db.execute("CREATE TABLE trio_extreme_checkpoints (name TEXT PRIMARY KEY, checkpoint TEXT NOT NULL)")
+        db.execute("INSERT INTO trio_extreme_checkpoints VALUES ('orders', 'nonsense')")
+    with django("count_sales") as command:
+        assert command.process.wait(TIMEOUT) == 1
+    assert "is damaged" in command.log
 
 
 @pytest.mark.postgres

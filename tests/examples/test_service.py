@@ -53,7 +53,11 @@ class Replica:
                 assert self.process.poll() is None
                 with suppress(httpx.TransportError):
                     response = await self.get(path)
-                    if wanted.items() <= response.json().items():
+                    page = response.json()
+                    if path == "/health":
+                        (own,) = page["listeners"]
+                        page = {"connected": page["is_connected"], "listener": own["state"]} | own
+                    if wanted.items() <= page.items():
                         return response.status_code
                 await trio.sleep(0.05)
 

@@ -22,6 +22,7 @@ WRITTEN_BY_USERS = [trio_extreme.Handlers, Checkpoints, TransactionalCheckpoints
 """Classes whose functions are plain in blocking code. Under asyncio they are the same as on Trio."""
 SPECIAL = {"__aenter__": "__enter__", "__aexit__": "__exit__", "__aiter__": "__iter__", "__anext__": "__next__"}
 HEAD = "# Written by `python -m tests.faces.stubs` from the classes for Trio. Change those, not this file."
+OVERLAP = '# mypy: disable-error-code="overload-overlap"'
 TASK_STATUS = "class _TaskStatus(Protocol):\n    def started(self) -> object: ..."
 
 
@@ -38,6 +39,19 @@ def path_of(face):
 
 def definition_of(value):
     return ast.parse(dedent(inspect.getsource(value))).body[0]
+
+
+def with_overloads_only(functions):
+    """Leave out the implementation of an overloaded function, and give its docstring to the first overload."""
+    kept, first = [], {}
+    for function in functions:
+        if "overload" in map(ast.unparse, function.decorator_list):
+            first.setdefault(function.name, function)
+        elif function.name in first:
+            first[function.name].body = function.body
+            continue
+        kept.append(function)
+    return kept
 
 
 @cache
@@ -70,7 +84,7 @@ class Stub(ast.NodeTransformer):
         self.module = self.face
         for name in self.face.__all__:
             value = getattr(self.face, name)
-            if name.startswith("open_"):
+            if name.startswith(("open_", "run_")):
                 definitions.append(self.function_text(definition_of(value), is_derived=False))
             elif name not in self.classes.values():
                 self.imports.add((value.__module__, f"{name} as {name}"))
@@ -78,7 +92,7 @@ class Stub(ast.NodeTransformer):
         for module, name in sorted(self.imports):
             by_module.setdefault(module, []).append(name)
         imports = [f"from {module} import {', '.join(names)}" for module, names in by_module.items()]
-        top = [HEAD, f'"""{self.face.__doc__}"""', "\n".join(imports), f"__all__ = {self.face.__all__}"]
+        top = [HEAD, OVERLAP, f'"""{self.face.__doc__}"""', "\n".join(imports), f"__all__ = {self.face.__all__}"]
         return "\n\n".join([*top, "\n".join(self.assignments.values()), *definitions]) + "\n"
 
     def class_text(self, original):
@@ -88,7 +102,7 @@ class Stub(ast.NodeTransformer):
         bases = [ast.unparse(self.visit(base)) for base in node.bases if is_users or ast.unparse(base) != "ABC"]
         special = {*SPECIAL, "__call__", *(["__init__"] if is_users or OnConnection in kinds else [])}
         functions = [each for each in node.body if isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef)]
-        public = [each for each in functions if each.name in special or each.name[0] != "_"]
+        public = with_overloads_only([each for each in functions if each.name in special or each.name[0] != "_"])
         members = [self.function_text(each, is_users=is_users) for each in public if each.name not in INTERNAL]
         if Root in kinds:
             members += map(self.function_text, definition_of(_OfRoots).body[1:])
@@ -106,7 +120,10 @@ class Stub(ast.NodeTransformer):
                 argument.annotation = self.parameter_type(argument)
         node.args.defaults = [*map(self.default, node.args.defaults)]
         node.args.kw_defaults = [*map(self.default, node.args.kw_defaults)]
-        kept = [each for each in decorators if each == "property" or (is_users and each == "abstractmethod")]
+        kept = [
+            each for each in decorators if each in ("property", "overload") or (is_users and each == "abstractmethod")
+        ]
+        self.imports |= {("typing", each) for each in kept if each == "overload"}
         self.imports |= {("abc", each) for each in kept if each == "abstractmethod"}
         keyword = "async def" if isinstance(node, ast.AsyncFunctionDef) and not self.is_blocking else "def"
         name = SPECIAL.get(node.name, node.name) if self.is_blocking else node.name

@@ -18,10 +18,12 @@ from trio_extreme import (
     InvalidArgument,
     LogEvent,
     NewEvent,
+    Position,
     Skip,
     SqliteCheckpoints,
     TypedEvent,
 )
+from trio_extreme.testing import recorded
 
 
 @dataclass(frozen=True)
@@ -163,3 +165,14 @@ def test_without_pydantic_a_class_is_refused(monkeypatch):
     monkeypatch.setitem(sys.modules, "pydantic", None)
     with pytest.raises(InvalidArgument, match=r"need pydantic: pip install 'trio-extreme\[pydantic\]'"):
         Handlers().on(make_dataclass("New", []))
+
+
+async def test_a_typed_handler_accepts_a_recorded_object():
+    @dataclass
+    class Lent:
+        member: str
+
+    for options in {}, {"position": Position(1, 1)}, {"retry_count": 0}:
+        event = recorded("Lent", Lent("ana"), **options)
+        assert (isinstance(event, TypedEvent), event.body, event.json()) == (True, Lent("ana"), {"member": "ana"})
+    assert not isinstance(recorded("Lent", {"member": "ana"}), TypedEvent)

@@ -5,8 +5,19 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import assert_type
 
-from trio_extreme import Aggregates, Connection, Decision, Event, EventTypes, Handlers, Listener, MemoryCheckpoints
+from trio_extreme import (
+    Aggregates,
+    Connection,
+    Decision,
+    Event,
+    EventTypes,
+    Handlers,
+    Listener,
+    MemoryCheckpoints,
+    TypedEvent,
+)
 from trio_extreme.telemetry import instrument
+from trio_extreme.testing import recorded
 
 
 @dataclass
@@ -68,7 +79,13 @@ def takes_another_state(source: int, target: Account) -> tuple[list[Withdrawn], 
 
 async def work_flow(conn: Connection, accounts: Aggregates[Account, Deposited | Withdrawn], event: Event) -> None:
     source, _ = await accounts.decide_with("a", [(accounts, "b")], transfer, cause=event, purpose="transfer")
-    assert_type(source.is_repeat, bool)
+    assert_type(source, Decision[Account, Deposited | Withdrawn])
+    totals: Aggregates[int, Deposited] = Aggregates(conn, EventTypes(Deposited), initial=int, evolve=lambda n, _: n + 1)
+    total, account = await totals.decide_with("t", [(accounts, "a")], lambda _, account: ([], withdraw(account)))
+    assert_type((total.state, account.state), tuple[int, Account])
+    of_union: EventTypes[Deposited | Withdrawn] = EventTypes(Deposited | Withdrawn)
+    assert_type(of_union.decode(event), Deposited | Withdrawn | None)
+    assert_type(recorded("Deposited", Deposited(total.state)), TypedEvent[Deposited])
     await accounts.decide_with("a", [(accounts, "b")], takes_another_state)  # type: ignore[arg-type]
     traced = instrument(conn)
     Listener(traced, "a", traced.traced(Handlers()), checkpoints=MemoryCheckpoints(), batch=100)

@@ -15,9 +15,10 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from datetime import datetime
 from functools import partial
 from inspect import isawaitable, iscoroutinefunction
-from typing import Any, Concatenate, Generic, TypeVar
+from typing import Any, Concatenate, Generic, TypeVar, overload
 from uuid import UUID
 
 from trio_extreme.aggregates.appending import Conflict, append_at, confirm, require_checks
@@ -26,7 +27,7 @@ from trio_extreme.aggregates.conflicts import Conflicts
 from trio_extreme.aggregates.event_types import EventTypes
 from trio_extreme.aggregates.history import History, Rules
 from trio_extreme.aggregates.ids import command_key, identify
-from trio_extreme.aggregates.loading import catch_up
+from trio_extreme.aggregates.loading import catch_up, read_until
 from trio_extreme.aggregates.metadata import merge_metadata
 from trio_extreme.aggregates.outages import note_outage, wait_out
 from trio_extreme.aggregates.parts import Part
@@ -39,11 +40,21 @@ from trio_extreme.client.connection import Connection
 from trio_extreme.errors import InvalidArgument, WrongExpectedVersion, refuse
 from trio_extreme.model.events import Event, RecordedEvent
 from trio_extreme.model.typed.body_checks import is_body
-from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS, WriteResult, check_expected, check_integer
+from trio_extreme.model.values import (
+    ANY,
+    NO_STREAM,
+    STREAM_EXISTS,
+    WriteResult,
+    check_expected,
+    check_integer,
+    is_integer,
+)
 from trio_extreme.operations.base import NO_ANSWER
 
 S = TypeVar("S")
 E = TypeVar("E")
+S2 = TypeVar("S2")
+E2 = TypeVar("E2")
 
 _Function = Callable[..., Awaitable[Sequence[tuple[Any, ...]]]]
 """Takes the state of each stream, and returns the bodies for each."""
@@ -111,13 +122,23 @@ class Aggregates(Generic[S, E]):
         self._has_checks = False
         self._repeats = RepeatWarnings()
 
-    async def load(self, stream: str) -> tuple[S, int]:
+    async def load(self, stream: str, *, as_of: int | datetime | None = None) -> tuple[S, int]:
         """Return the state of a stream and the number of its last event, which is NO_STREAM for a new stream.
 
         It waits for earlier commands of this object for the stream, except in the function of a command and in tasks
         that such a function has started. It stores nothing. So, like any read, it may lag on a follower or during an
         election. Raises `HistoryIncomplete`, `StreamDeleted`, and the errors of `EventTypes.decode` and of a read.
+
+        With `as_of`, it returns an earlier state, without the cache. That is the state after the event with this number
+        (`EventNotFound` if there is none yet), or before the first event that the server wrote after this time.
         """
+        if as_of is not None:
+            if not (is_integer(as_of, NO_STREAM) or (isinstance(as_of, datetime) and as_of.utcoffset() is not None)):
+                refuse("as_of", "an event number, or a datetime with a time zone", as_of)
+            history = History(validation.check_stream(stream), self._rules)
+            await read_until(self._conn, history, as_of)
+            number = history.number
+            return history.take_state(), number
         if validation.check_stream(stream) in self._queues and enclosing_turn() is not None:
             # The command that has the turn may be waiting for this one. It also has the cached history.
             return await self._read(History(stream, self._rules))
@@ -162,6 +183,21 @@ class Aggregates(Generic[S, E]):
             refuse("function", "a function that takes the state and returns events", type(function))
         return (await self._run(streams, partial(_call_for_one, function), command))[0]
 
+    # The result is always a list, but only a tuple can have a type for each item.
+    @overload
+    async def decide_with(  # type: ignore[overload-overlap]
+        self,
+        stream: str,
+        others: Sequence[tuple[Aggregates[S2, E2], str]],
+        function: Callable[[S, S2], tuple[Sequence[E], Sequence[E2]] | Awaitable[tuple[Sequence[E], Sequence[E2]]]],
+        *,
+        id: str | UUID | None = None,
+        expected: int = ANY,
+        metadata: object = None,
+        cause: RecordedEvent | None = None,
+        purpose: str | None = None,
+    ) -> tuple[Decision[S, E], Decision[S2, E2]]: ...
+    @overload
     async def decide_with(
         self,
         stream: str,
@@ -173,7 +209,19 @@ class Aggregates(Generic[S, E]):
         metadata: object = None,
         cause: RecordedEvent | None = None,
         purpose: str | None = None,
-    ) -> list[Decision[Any, Any]]:
+    ) -> list[Decision[Any, Any]]: ...
+    async def decide_with(
+        self,
+        stream: str,
+        others: Sequence[tuple[Aggregates[Any, Any], str]],
+        function: Callable[Concatenate[S, ...], Sequence[Sequence[Any]] | Awaitable[Sequence[Sequence[Any]]]],
+        *,
+        id: str | UUID | None = None,
+        expected: int = ANY,
+        metadata: object = None,
+        cause: RecordedEvent | None = None,
+        purpose: str | None = None,
+    ) -> Sequence[Decision[Any, Any]]:
         """Decide for a stream together with others, all or nothing, and return a result for each.
 
         `others` has pairs of an `Aggregates` of the same connection and a stream. `function` gets the state of each

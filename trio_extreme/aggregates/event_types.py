@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Generic, TypeVar
+from types import UnionType
+from typing import Any, Generic, TypeVar, Union, get_args, get_origin
 from uuid import UUID
 
 from trio_extreme.errors import InvalidArgument, UnknownEventType, refuse
@@ -22,16 +23,18 @@ class EventTypes(Generic[E]):
     program has no use for. `Aggregates` and `Handlers` take this object. It needs the extra `pydantic`.
 
     For a type checker, annotate it with the union of the classes, as in `types: EventTypes[Deposited | Withdrawn]`.
+    A union also stands for its members: `EventTypes(Deposited | Withdrawn)`.
     """
 
-    def __init__(self, *classes: type[E], ignore: Iterable[str] = ()) -> None:
+    def __init__(self, *classes: type[E] | UnionType, ignore: Iterable[str] = ()) -> None:
         if isinstance(ignore, str) or not isinstance(ignore, Iterable):
             refuse("ignore", "a list of type names", ignore)
         self._ignored = frozenset(_check_name("each of ignore", name) for name in ignore)
         self._by_name: dict[str, tuple[type[E], Callable[[Any], object] | None]] = {}
         self._names: dict[type, tuple[str, ...]] = {}
-        for cls in classes:
-            self.add(cls)
+        for given in classes:
+            for cls in _members_of(given):
+                self.add(cls)
 
     def __repr__(self) -> str:
         return f"<EventTypes of {', '.join(self._by_name) or 'nothing'}>"
@@ -119,3 +122,13 @@ def _check_name(argument: str, name: object) -> str:
     if not isinstance(name, str) or not name:
         refuse(argument, "a non-empty string", name)
     return name
+
+
+def _members_of(given: Any) -> list[Any]:
+    """Return the classes of a union, or else a list of the value itself."""
+    # The statement `type` of Python 3.12 makes such an object.
+    if type(given).__name__ == "TypeAliasType":
+        return _members_of(given.__value__)
+    if get_origin(given) in (Union, UnionType):
+        return [cls for member in get_args(given) for cls in _members_of(member)]
+    return [given]

@@ -10,12 +10,15 @@ passes the writes on. The append that follows shows whether the read was current
 from __future__ import annotations
 
 from contextlib import suppress
+from datetime import datetime
+from itertools import takewhile
 from typing import Any
 
 from trio_extreme.aggregates.history import History, Mark
 from trio_extreme.client.connection import Connection
 from trio_extreme.client.probing import ask_last_number
-from trio_extreme.errors import AccessDenied, HistoryIncomplete, ReadOnly, StreamNotFound
+from trio_extreme.errors import AccessDenied, EventNotFound, HistoryIncomplete, ReadOnly, StreamNotFound
+from trio_extreme.model.events import Event
 from trio_extreme.model.values import MAX_NUMBER, NO_STREAM
 
 
@@ -36,6 +39,27 @@ async def catch_up(conn: Connection, history: History[Any, Any]) -> None:
             await _read_all(conn, history)
     if history.ends is None:
         history.skip_to(told)
+
+
+async def read_until(conn: Connection, history: History[Any, Any], as_of: int | datetime) -> None:
+    """Apply the events up to a number or a time to an empty history."""
+
+    def is_wanted(event: Event) -> bool:
+        return event.number <= as_of if isinstance(as_of, int) else event.created <= as_of
+
+    async with conn.read_stream(history.stream, resolve_links=False, missing_ok=True) as reader:
+        async for page in reader.pages():
+            events = list(takewhile(is_wanted, page))
+            history.extend(events)
+            if len(events) < len(page):
+                if history.ends is None and page[0].number > 0 and as_of != NO_STREAM:
+                    # Whatever `whole_history` says: nothing at all is left of that state.
+                    raise HistoryIncomplete(history.stream)
+                return
+    if history.ends is None:
+        history.skip_to(await _find_hidden_end(conn, history))
+    if isinstance(as_of, int) and as_of > history.number:
+        raise EventNotFound(history.stream, as_of)
 
 
 async def _is_first(conn: Connection, stream: str, first: Mark) -> bool:

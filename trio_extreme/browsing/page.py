@@ -10,12 +10,14 @@ from __future__ import annotations
 import json
 from collections.abc import Awaitable, Callable
 from importlib.resources import files
+from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
 import trio
 
 from trio_extreme.admin.admin import Admin, fail_without_leader
 from trio_extreme.browsing.views import Views
+from trio_extreme.checkpoints.sql.store import SqlCheckpoints
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import TrioExtremeError
 from trio_extreme.net.http import Handler, Request, Response
@@ -44,11 +46,11 @@ _VIEWS = frozenset(name for name in vars(Views) if not name.startswith("_"))
 _FILES = {file.name: file.read_bytes() for file in (files("trio_extreme.browsing") / "static").iterdir()}
 
 
-def make_page(connection: Connection, admin: Admin) -> Handler:
-    """Return the handler that answers requests below `PATH` with what is in a server."""
+def make_page(connection: Connection, admin: Admin, store: SqlCheckpoints[Any] | None = None) -> Handler:
+    """Return the handler that answers requests below `PATH` with what is in a server, and in a store."""
     # Somebody who looks at a cluster without a leader wants to see that.
     fail_without_leader(admin)
-    views = Views(connection, admin)
+    views = Views(connection, admin, store)
 
     async def answer(request: Request) -> Response:
         if not _is_local(request):

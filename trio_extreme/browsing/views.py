@@ -13,15 +13,17 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
+from uuid import UUID
 
 import trio
 
 from trio_extreme.admin.admin import Admin
 from trio_extreme.admin.backlog import count_backlog, needs_last_number
-from trio_extreme.browsing import metadata, projections
+from trio_extreme.browsing import listeners, metadata, projections
+from trio_extreme.checkpoints.sql.store import SqlCheckpoints
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import AccessDenied, ConnectionClosed, StreamDeleted, StreamNotFound
-from trio_extreme.model.events import Event, RecordedEvent
+from trio_extreme.model.events import LINK_TYPE, Event, RecordedEvent
 from trio_extreme.model.groups import GroupDetails
 from trio_extreme.model.notices import Connected
 from trio_extreme.model.values import ALL, END, MAX_NUMBER, Position
@@ -44,6 +46,7 @@ class Views:
 
     _connection: Connection
     _admin: Admin
+    _store: SqlCheckpoints[Any] | None = None
 
     async def server(self, _: Mapping[str, str]) -> dict[str, Any]:
         """Return the address of the server, as soon as it is connected."""
@@ -59,7 +62,9 @@ class Views:
         found: dict[str, Event] = {}
 
         def visit(event: Event) -> bool:
-            if part in event.stream and (with_system or not _is_system(event)):
+            # A listener parks events as links, in a stream that the user has named.
+            is_users = event.type == LINK_TYPE and not event.stream.startswith("$")
+            if part in event.stream and (with_system or is_users or not _is_system(event)):
                 found.setdefault(event.stream, event)
             return len(found) < _STREAMS
 
@@ -67,23 +72,29 @@ class Views:
         return {"streams": [_describe(event, 0) for event in found.values()], **answer}
 
     async def log(self, query: Mapping[str, str]) -> dict[str, Any]:
-        """Return events of all streams. `name`, `type` and `correlation` filter them."""
+        """Return events of all streams. `name`, `type` and `correlation` filter them.
+
+        An event without a correlation id gives its own id to those that it causes. The search ends at that event.
+        """
         stream, kind, with_system = query.get("name", ""), query.get("type", ""), "system" in query
         correlation = query.get("correlation", "").encode()
         found: list[dict[str, Any]] = []
+        root, has_root = _id_bytes(query.get("correlation", "")), False
 
         def visit(event: Event) -> bool:
-            if (
+            nonlocal has_root
+            has_root = event.id_bytes == root
+            if has_root or (
                 (with_system or not _is_system(event))
                 and stream in event.stream
                 and kind in event.type
                 and correlation in event.metadata
             ):
                 found.append(_describe(event))
-            return len(found) < _ROWS
+            return len(found) < _ROWS and not has_root
 
         answer = await self._search(query, visit)
-        return {"events": found, **answer}
+        return {"events": found, **answer, "next": None if has_root else answer["next"]}
 
     async def rates(self, query: Mapping[str, str]) -> dict[str, Any]:
         """Count events by minute and type, back to the minute `since`."""
@@ -170,6 +181,10 @@ class Views:
         behind = None if summary.stream == ALL else waiting + details.retrying + summary.in_flight
         return {"behind": behind, "bound": bound}
 
+    async def listeners(self, _: Mapping[str, str]) -> dict[str, Any]:
+        """Return the listeners of the store, and their failed events."""
+        return {"partitions": None} if self._store is None else await listeners.describe(self._store)
+
     async def metadata(self, query: Mapping[str, str]) -> dict[str, Any]:
         """Return the limits and rights of the stream `name`."""
         return await metadata.describe(self._connection, query["name"])
@@ -223,6 +238,13 @@ async def _walk(reader: StreamReader | LogReader, until: Any, visit: Callable[[E
         if not is_first_page and trio.current_time() > deadline:
             return first, page[-1].checkpoint
     return first, None
+
+
+def _id_bytes(text: str) -> bytes | None:
+    try:
+        return UUID(text).bytes_le
+    except ValueError:
+        return None
 
 
 def _is_system(event: Event) -> bool:

@@ -16,7 +16,7 @@ from trio_extreme.checkpoints.file_lock import FileLock
 from trio_extreme.checkpoints.sql.errors import Cause, classify, sqlite_code_of
 from trio_extreme.checkpoints.sql.session import CLEANUP_TIME, OWN_TRANSACTION, Move, Session, SqlTransaction, State
 from trio_extreme.checkpoints.sql.statements import SQLITE, Result
-from trio_extreme.checkpoints.sql.store import SqlCheckpoints
+from trio_extreme.checkpoints.sql.store import OBSERVER, SqlCheckpoints
 from trio_extreme.checkpoints.threads import RunSync, run_blocking
 from trio_extreme.checkpoints.transactional import RollBack
 from trio_extreme.errors import CheckpointError, InvalidArgument
@@ -180,6 +180,9 @@ class _SqliteSession(Session):
     def connect(self, setup: str) -> None:
         self._db = db = sqlite3.connect(self._path, timeout=0, isolation_level=None, check_same_thread=False)
         try:
+            if self.name == OBSERVER:
+                self._load()
+                return
             # After a power failure the log contains only whole transactions, so there is no need to wait for the disk.
             db.executescript(f"PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; {self._format(SQLITE.create)}")
             try:

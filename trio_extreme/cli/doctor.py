@@ -17,7 +17,8 @@ import click
 import trio
 
 from trio_extreme.cli.gossip import as_cluster
-from trio_extreme.cli.health import find_faulted, find_parked
+from trio_extreme.cli.health import find_faulted, find_parked, find_stalled
+from trio_extreme.cli.shared.database import Database, database_options
 from trio_extreme.cli.shared.errors import NO_CONNECTION, NOT_ALLOWED, CommandFailed
 from trio_extreme.cli.shared.log import library_warnings
 from trio_extreme.cli.shared.options import json_option
@@ -50,12 +51,14 @@ _PREFERENCES = {"write": "leader", "read": "follower", "replica": "readOnlyRepli
 @click.command(short_help="Find out why a connection fails.", epilog=_EPILOG)
 @click.option("--strict", is_flag=True, help="For monitoring: exit with 1 after a warning, or if it could not look.")
 @json_option
+@database_options
 @url_argument
-async def doctor(target: Target, *, strict: bool) -> None:
+async def doctor(target: Target, *, strict: bool, database: Database | None) -> None:
     """Test each step of a connection, and say what to change if one fails.
 
     In a cluster it asks the nodes for gossip, and tests the node to which a connection would be opened. Then it
-    warns of faulted projections and of groups with parked events. It changes nothing.
+    warns of faulted projections and of groups with parked events. Given the database of the read models, it also
+    warns of listeners that are stalled, have dead letters, or whose status is unknown. It changes nothing.
     """
     settings = target.settings
     steps = _Steps(settings)
@@ -98,6 +101,8 @@ async def doctor(target: Target, *, strict: bool) -> None:
         ("groups", "parked events", find_parked),
     ):
         problems += await _warn(name, subject, partial(find, target), str(steps.node))
+    if database is not None:
+        problems += await _warn("listeners", "stalled listeners", partial(find_stalled, database), str(steps.node))
     if strict and problems:
         raise CommandFailed(f"the server accepts requests, but --strict counts {counted(problems, 'warning')}")
 

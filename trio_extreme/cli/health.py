@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from itertools import groupby
+from operator import attrgetter
 
 from trio_extreme.browsing.projections import list_all
+from trio_extreme.cli.shared.database import Database
 from trio_extreme.cli.shared.output import counted, quote
 from trio_extreme.cli.shared.target import Target, connect, connect_web
 from trio_extreme.client.connection import Connection
 from trio_extreme.copying.calls import run_concurrently
 from trio_extreme.errors import AccessDenied, GroupNotFound, StreamDeleted
+from trio_extreme.listeners.service.overview import UNKNOWN, PartitionView, load_overview
 from trio_extreme.model.groups import GroupDetails, GroupSummary
 
 
@@ -62,3 +66,26 @@ async def count_parked(conn: Connection, details: GroupDetails) -> int:
             raise
         return details.parked
     return last + 1 - first[0].number if first and last is not None else 0
+
+
+async def find_stalled(database: Database) -> list[str]:
+    """Return a sentence about each listener that is not known to work, or has dead letters."""
+    found = []
+    for name, views in groupby((await load_overview(database.store)).partitions, attrgetter("listener")):
+        partitions = list(views)
+        problems = list(dict.fromkeys(filter(None, map(_problem_of, partitions))))
+        if letters := sum(view.dead_letters for view in partitions):
+            problems.append(f"has {counted(letters, 'dead letter')}")
+        if problems:
+            found.append(f"listener {name!r} {' and '.join(problems)}; see trio-extreme listeners {database.flag}")
+    return found
+
+
+def _problem_of(view: PartitionView) -> str | None:
+    if view.stuck_on:
+        return f"is stuck on {view.stuck_on['stream']}/{view.stuck_on['number']}"
+    if view.is_stalled:
+        return "is stalled"
+    if view.state == UNKNOWN:
+        return "has no current status"
+    return f"is {view.state}" if view.state in ("offline", "stopped") else None

@@ -18,8 +18,8 @@ from trio_extreme.cli.shared.running import INTERRUPTED, require_subcommand
 NAME = "trio-extreme"
 _NAMES = (
     *("append", "browse", "completion", "copy", "delete", "demo", "doctor", "export", "gossip", "group", "import"),
-    *("meta", "parked", "ping", "projection", "read", "report", "scavenge", "serve", "translate", "user"),
-    *("verify", "watch"),
+    *("listeners", "meta", "parked", "ping", "projection", "read", "report", "scavenge", "serve", "translate"),
+    *("user", "verify", "watch"),
 )
 
 

@@ -29,6 +29,7 @@ from trio_extreme.faces.thread import TrioThread
 from trio_extreme.listeners.fanout import FanoutListener
 from trio_extreme.listeners.group import GroupListener
 from trio_extreme.listeners.listener import Listener
+from trio_extreme.listeners.service.running import RunningListeners
 from trio_extreme.model.settings import Settings
 from trio_extreme.net.transport import Connect, connect_tcp
 from trio_extreme.reading.catch_up import CatchUpSubscription
@@ -57,6 +58,7 @@ KINDS: dict[type, tuple[type[Face], ...]] = {
     Listener: (OnConnection,),
     GroupListener: (OnConnection,),
     FanoutListener: (OnConnection,),
+    RunningListeners: (Face,),
     SqliteTransaction: (Face,),
     PostgresTransaction: (Face,),
 }

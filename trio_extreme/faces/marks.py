@@ -50,6 +50,8 @@ PARAMETERS: dict[str, dict[str, Parameter]] = {
     "Listener.run": {"task_status": Parameter.TASK_STATUS},
     "Listener.patch": {"handle": Parameter.FUNCTION},
     "Listener.rebuild": {"clear": Parameter.FUNCTION},
+    "Listener.retry_dead_letters": {"entries": Parameter.ITEMS},
+    "Listener.discard_dead_letters": {"entries": Parameter.ITEMS},
     "GroupListener.__init__": {"handle": Parameter.HANDLER},
     "GroupListener.run": {"task_status": Parameter.TASK_STATUS},
     "FanoutListener.__init__": {"handle": Parameter.HANDLER, "gap": Parameter.FUNCTION},

@@ -42,6 +42,10 @@ class Relay:
         return repr(self.function)
 
     @property
+    def __wrapped__(self) -> Callable[..., Any]:
+        return self.function
+
+    @property
     def __signature__(self) -> Signature | None:
         try:
             return signature(self.function, follow_wrapped=False)

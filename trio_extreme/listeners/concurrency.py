@@ -84,6 +84,7 @@ class ConcurrentDelivery(Delivery):
         self._window = concurrency * QUEUED_PER_WORKER
         self._key = key
         self._indexes = count()
+        self._in_flight: deque[_InFlight] = deque()
         self._durations: deque[float] = deque(maxlen=_RECENT_CALLS)
         self._first_queued = trio.lowlevel.ParkingLot()
         self._key_ready = trio.lowlevel.ParkingLot()
@@ -94,7 +95,7 @@ class ConcurrentDelivery(Delivery):
 
     @asynccontextmanager
     async def opened(self) -> AsyncIterator[None]:
-        self._in_flight: deque[_InFlight] = deque()
+        self._in_flight = deque()
         # For each key its events, the first of which is next or is being handled. A key is ready until a task takes it.
         self._queues: dict[Hashable, deque[_InFlight]] = {}
         # A heap of those keys, by the index of their next event.
@@ -203,6 +204,9 @@ class ConcurrentDelivery(Delivery):
             while queue and queue[-1] in dropped:
                 self._bytes -= queue.pop().size
         self._ready = sorted((index, key) for index, key in self._ready if self._queues[key])
+
+    def count_unfinished(self) -> int:
+        return sum(entry.began is not None for entry in self._in_flight)
 
     def mark(self) -> None:
         self._marked = next((entry for entry in reversed(self._in_flight) if not entry.is_position), None)

@@ -129,6 +129,10 @@ class Delivery:
         """Wait for the handlers, after the stop signal was set."""
         await trio.lowlevel.checkpoint()
 
+    def count_unfinished(self) -> int:
+        """Return how many events after the checkpoint the handler has been given."""
+        return self._progress.waits.count_events()
+
     def count_handled(self) -> None:
         """Advance the checkpoint past the events that another thread has just handled."""
 

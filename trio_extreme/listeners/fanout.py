@@ -11,14 +11,17 @@ import trio
 
 from trio_extreme.client import validation
 from trio_extreme.client.connection import Connection
-from trio_extreme.errors import DropReason, SubscriptionDropped
+from trio_extreme.errors import DropReason, InvalidArgument, SubscriptionDropped
 from trio_extreme.listeners.handlers import STOP, check_awaitable, check_handler
+from trio_extreme.listeners.missing_projections import expecting_stream
 from trio_extreme.listeners.retry_logging import Outage, logger
 from trio_extreme.listeners.stalls import HANDLER, Waits
+from trio_extreme.listeners.status import ListenerState, ListenerStatus
+from trio_extreme.model.filters import Filter
 from trio_extreme.model.notices import Notice, Reconnected
-from trio_extreme.model.values import ALL, Credentials
+from trio_extreme.model.values import ALL, END, Credentials
 from trio_extreme.net.runs import check_run
-from trio_extreme.reading.live import LiveSubscription
+from trio_extreme.reading.subscription import Subscription
 
 
 class FanoutListener:
@@ -27,6 +30,9 @@ class FanoutListener:
     `run` it as a task. It continues after the connection was lost, and after the server's events came faster than it
     could handle them (`live_buffer_events`). In both cases events may be missing for good. Then a warning is logged,
     and `gap`, a coroutine function, is called before the next event. If `handle` returns STOP, it ends.
+
+    `filter` chooses events of ALL, as for `Connection.subscribe_all`. With it there are no gaps: the listener reads the
+    events that it has missed.
     """
 
     def __init__(
@@ -35,6 +41,7 @@ class FanoutListener:
         stream: str,
         handle: Callable[[Any], Awaitable[object]],
         *,
+        filter: Filter | None = None,
         gap: Callable[[], Awaitable[object]] | None = None,
         resolve_links: bool | None = None,
         credentials: Credentials | None = None,
@@ -46,11 +53,23 @@ class FanoutListener:
             check_handler(gap, "gap")
         self._handle = handle
         self._gap = gap
-        subscribe = conn.subscribe_all_live if stream == ALL else partial(conn.subscribe_live, stream)
+        subscribe: Callable[..., Subscription[Any]] = conn.subscribe_all_live
+        if stream != ALL:
+            if filter is not None:
+                raise InvalidArgument(
+                    f"filter= chooses events of the log, and {stream!r} is a stream: pass ALL instead"
+                )
+            subscribe = partial(conn.subscribe_live, stream)
+        elif filter is not None:
+            subscribe = partial(conn.subscribe_all, start=END, filter=filter)
+            # Raise errors about the filter here, not in `run`.
+            subscribe()
         resolve_links = stream != ALL if resolve_links is None else resolve_links
         self._subscribe = partial(subscribe, resolve_links=resolve_links, credentials=credentials)
         self._requests = conn._engine.requests  # noqa: SLF001 - no part of the interface
-        self._running = False
+        self._conn, self._name = conn, f"fanout of {self._stream}"
+        self._expected = partial(expecting_stream, conn, stream, credentials)
+        self._running = self._is_finishing = False
         self._handled = 0
         self._waits = Waits(f"the listener to {self._stream!r}")
 
@@ -74,12 +93,27 @@ class FanoutListener:
         check_run(self._requests.owner)
         if self._running:
             raise trio.BusyResourceError(f"the listener to {self._stream!r} runs already; run it once at a time")
-        self._running = True
+        self._running, self._is_finishing = True, False
         try:
-            async with self._waits.watched():
+            async with self._waits.watched(), self._expected():
                 await self._follow(task_status)
         finally:
             self._running = False
+
+    def _snapshot(self) -> ListenerStatus:
+        state = ListenerState.LIVE if self._conn.is_connected else ListenerState.OFFLINE
+        state = state if self._running else ListenerState.STOPPED
+        return ListenerStatus(state, None, None, None, None, None, self._handled, 0.0, 0, self._waits.stalled_since)
+
+    async def _finish(self) -> None:
+        self._is_finishing = True
+        if self._waits.open:
+            # It ends by itself after the current call.
+            await trio.sleep_forever()
+        await trio.lowlevel.checkpoint()
+
+    def _count_unfinished(self) -> int:
+        return self._waits.count_events()
 
     async def _follow(self, task_status: trio.TaskStatus[None]) -> None:
         async with self._subscribe() as events:
@@ -94,10 +128,10 @@ class FanoutListener:
                 await self._report_gap()
                 stopped = await self._handle_all(events)
 
-    async def _handle_all(self, events: LiveSubscription[Any]) -> bool:
-        """Return True if the handler returned STOP, or False if the listener was too slow."""
+    async def _handle_all(self, events: Subscription[Any]) -> bool:
+        """Return True if the listener is to end, or False if the listener was too slow."""
         items = events.with_notices()
-        while True:
+        while not self._is_finishing:
             # Not `async for`: an error of the handler must not be taken for one of the subscription.
             try:
                 item = await anext(items)
@@ -105,7 +139,7 @@ class FanoutListener:
                 if error.reason is DropReason.OVERFLOW:
                     return False  # noqa: ASYNC910 - `anext` has waited
                 raise
-            if isinstance(item, Reconnected):
+            if isinstance(item, Reconnected) and item.gap_possible:
                 logger.warning("the listener to %r was interrupted: events may be missing", self._stream)
                 await self._report_gap()
             elif not isinstance(item, Notice):
@@ -115,6 +149,7 @@ class FanoutListener:
                     if await handling is STOP:
                         return True
                 self._handled += 1
+        return True  # noqa: ASYNC910 - it has been running
 
     async def _report_gap(self) -> None:
         await trio.lowlevel.checkpoint()

@@ -16,6 +16,7 @@ from trio_extreme.listeners.control import StopSignal
 from trio_extreme.listeners.delivery import MAX_CONCURRENCY
 from trio_extreme.listeners.error_handling import GuardedHandler
 from trio_extreme.listeners.handlers import UnusableHandler, check_handler, check_parameters
+from trio_extreme.listeners.missing_projections import expecting_stream
 from trio_extreme.listeners.on_error import DeadLetter, OnError, Park, Retry, last_resort
 from trio_extreme.listeners.parking import MAX_REASON, is_parked_by
 from trio_extreme.listeners.retry_logging import RETRY_DELAY, Outage, logger
@@ -85,6 +86,7 @@ class GroupListener:
         self._conn = conn
         self._name = f"{stream}::{group}"
         self._is_of_log = stream == ALL
+        self._expected = partial(expecting_stream, conn, stream, credentials)
         self._state = ListenerState.STOPPED
         self._task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
         self._handled = 0
@@ -135,7 +137,7 @@ class GroupListener:
         self._state, self._handler.stop_signal, self._handler.failure = ListenerState.OFFLINE, StopSignal(), None
         self._task_status = task_status
         try:
-            async with self._waits.watched():
+            async with self._waits.watched(), self._expected():
                 await self._consume_until_stopped()
         finally:
             self._state = ListenerState.STOPPED
@@ -146,6 +148,17 @@ class GroupListener:
     def stop(self) -> None:
         """Take no more events. `run` returns when the handlers that are running have finished."""
         self._handler.stop()
+
+    def _snapshot(self) -> ListenerStatus:
+        return self.status
+
+    async def _finish(self) -> None:
+        self.stop()
+        # Cancelling could lose the last acks.
+        await trio.sleep_forever()
+
+    def _count_unfinished(self) -> int:
+        return self._waits.count_events()
 
     def _answered(self, state: ListenerState) -> None:
         self._state = state

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Iterable
+from contextlib import nullcontext
 from functools import partial
 from math import inf
 from typing import Any, Literal
@@ -10,6 +11,7 @@ from typing import Any, Literal
 import trio
 
 from trio_extreme.checkpoints.base import Checkpoints, check_name
+from trio_extreme.checkpoints.sql.driver_store import storage_of
 from trio_extreme.checkpoints.sql.store import can_keep_dead_letters
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
 from trio_extreme.client.connection import Connection
@@ -28,6 +30,7 @@ from trio_extreme.listeners.dead_letters.monitor import NEEDS_STORE, Monitor
 from trio_extreme.listeners.dead_letters.queues import KeyQueues
 from trio_extreme.listeners.delivery import check_event_count
 from trio_extreme.listeners.handlers import Handler, check_handler, check_parameters
+from trio_extreme.listeners.namesakes import comparing_handlers
 from trio_extreme.listeners.on_error import DeadLetter, OnError, Park, last_resort
 from trio_extreme.listeners.partitions.layouts import DEFAULT_KEY, MAX_PARTITIONS, entity_of
 from trio_extreme.listeners.partitions.options import CONNECTIONS, Options, check_key, check_store
@@ -66,7 +69,8 @@ class Listener:
     **at least once**: its checkpoint is stored after the handler has returned, so if the process dies between the two,
     the event is handled again. With a transactional store, such as `SqliteCheckpoints` and `PostgresCheckpoints`, it
     counts exactly once: the handler is `handle(event, db)`, and what it does with `db` is committed together with the
-    checkpoint. `docs/listeners.md`, `docs/stores.md` and `docs/replicas.md` have examples.
+    checkpoint. `docs/listeners.md`, `docs/stores.md` and `docs/replicas.md` have examples. A service
+    runs its listeners with `run_listeners`, which stops them gracefully.
 
     - `stream`: a stream, which may consist of links (`$ce-…`), or ALL, from which `filter` can choose
     - `handle`: a coroutine function, or `Handlers` with one for each event type. Returning STOP ends the listener
@@ -146,6 +150,8 @@ class Listener:
         if caught_up is not None:
             check_handler(caught_up, "caught_up")
         self._checkpoints, control = checkpoints, Control(self._name, paused=paused)
+        self._conn, self._handle, self._claim = conn, handle, (self._name, storage_of(checkpoints))
+        self._has_replicas = standby or partitions is not None
         self._owner: trio.lowlevel.TrioToken | None = None
         self._runner: Runner
         deliver = partial(make_delivery, handle, on_error, partial(conn.append, credentials=credentials), batch=batch)
@@ -223,7 +229,8 @@ class Listener:
             raise trio.BusyResourceError(f"listener {self._name!r} runs already; run it once at a time")
         self._owner = trio.lowlevel.current_trio_token()
         try:
-            await self._runner.run(task_status)
+            with comparing_handlers(self._claim, self._handle) if self._has_replicas else nullcontext():
+                await self._runner.run(task_status)
         finally:
             self._owner = None
 
@@ -334,6 +341,18 @@ class Listener:
         """
         self._refuse_handler("discard_dead_letters()")
         return await self._runner.monitor.intervene(partial(discard, entries=check_entries(entries)))
+
+    # --- for `run_listeners`
+
+    def _snapshot(self) -> ListenerStatus:
+        """Return the status, without asking for `lag_events` to be counted."""
+        return self._runner.status
+
+    async def _finish(self) -> None:
+        await self._runner.finish()
+
+    def _count_unfinished(self) -> int:
+        return self._runner.count_unfinished()
 
     def _refuse_handler(self, call: str) -> None:
         check_run(self._owner)

@@ -32,7 +32,7 @@ from trio_extreme.listeners.reaching import Waiter
 from trio_extreme.listeners.resets import ResetWatch
 from trio_extreme.listeners.runner import DATABASE_DELAY, SEARCH_DELAY, Look, Replay, Runner
 from trio_extreme.listeners.source import Frontier, ServerLoss, Source
-from trio_extreme.listeners.status import ListenerState, ListenerStatus, Rate
+from trio_extreme.listeners.status import Activity, ListenerState, ListenerStatus, Rate
 from trio_extreme.listeners.transactions import TransactionalProgress
 from trio_extreme.model.notices import CaughtUp, Checkpoint, FellBehind, Notice, Reconnected, StreamMissing
 from trio_extreme.model.values import END, Position
@@ -86,6 +86,8 @@ class PlainRunner(Runner):
         self._is_observer = False
         # It gives up its lock, because it has lost the server.
         self._is_cut_off = False
+        # It stops gracefully.
+        self._is_finishing = False
         self._task: trio.lowlevel.Task | None = None
         # What `reached` has found in the store, for the log.
         self._finding = "its store has not answered"
@@ -108,6 +110,21 @@ class PlainRunner(Runner):
             dead_letters=self.monitor.entries,
             dead_letter_seconds=self.monitor.oldest_seconds,
         )
+
+    def activities(self) -> dict[int, Activity]:
+        handler = self.handler
+        return {0: Activity(self.progress.checkpoint, self.lag.oldest, handler.last_error, bool(handler.retried))}
+
+    async def finish(self) -> None:
+        # As for a pause. A final signal would leave gaps between the events that have begun.
+        self._is_finishing = True
+        self.control.stop_signal.set()
+        await trio.lowlevel.checkpoint()
+        if self.control.is_working:
+            await self.control.until_idle()
+
+    def count_unfinished(self) -> int:
+        return self.delivery.count_unfinished()
 
     def runs_handlers(self, task: trio.lowlevel.Task) -> bool:
         return task is self._task or task.parent_nursery is self.delivery.workers
@@ -193,11 +210,11 @@ class PlainRunner(Runner):
     def _begin(self) -> None:
         self._task, self._stands_by = trio.lowlevel.current_task(), self.standby
         self._stored_at_loss = self.progress.stored
-        self.control.stop_signal.is_final = self.progress.ended = self._is_cut_off = False
+        self.control.stop_signal.is_final = self.progress.ended = self._is_cut_off = self._is_finishing = False
         self.control.set_busy()
 
     async def _connect_and_work(self) -> None:
-        while not self.control.stop_signal.is_final:
+        while not self.control.stop_signal.is_final and not self._is_finishing:
             while self._is_cut_off:
                 self.control.state = ListenerState.OFFLINE
                 if await self.source.ping():
@@ -377,7 +394,7 @@ class PlainRunner(Runner):
         control = self.control
         has_database = True
         try:
-            while not control.stop_signal.is_final and not self._is_cut_off:
+            while not (control.stop_signal.is_final or self._is_cut_off or self._is_finishing):
                 await self.progress.store()
                 control.is_working = True
                 control.set_idle()
@@ -389,7 +406,7 @@ class PlainRunner(Runner):
                     with self.waits.probing(self._stalled_pause):
                         await control.until_changed()
                 control.set_busy()
-                if not self._is_cut_off:
+                if not self._is_cut_off and not self._is_finishing:
                     await self._follow()
             await self.progress.store()
         except DatabaseUnavailable:

@@ -24,7 +24,7 @@ from trio_extreme.listeners.reaching import Waiter, Waiters
 from trio_extreme.listeners.retry_logging import Outage, log_further_error
 from trio_extreme.listeners.source import Frontier, Source
 from trio_extreme.listeners.stalls import Waits
-from trio_extreme.listeners.status import ListenerState, ListenerStatus
+from trio_extreme.listeners.status import Activity, ListenerState, ListenerStatus
 from trio_extreme.model.events import Event
 from trio_extreme.model.values import Position
 from trio_extreme.net.nursery import open_first_error_nursery
@@ -70,7 +70,7 @@ class Runner(ABC):
         self._begin()
         self.waiters.note_news()
         try:
-            async with self.waits.watched(), open_first_error_nursery(log_further) as nursery:
+            async with self.waits.watched(), self.source.expected(), open_first_error_nursery(log_further) as nursery:
                 nursery.start_soon(self._watch_lag)
                 while True:
                     try:
@@ -194,6 +194,18 @@ class Runner(ABC):
     @property
     @abstractmethod
     def status(self) -> ListenerStatus: ...
+
+    @abstractmethod
+    def activities(self) -> dict[int, Activity]:
+        """Return what each partition of this replica is doing."""
+
+    @abstractmethod
+    async def finish(self) -> None:
+        """Begin no later event in this run. Return when it can be cancelled without repeating one."""
+
+    @abstractmethod
+    def count_unfinished(self) -> int:
+        """Return how many events would be repeated if it were cancelled now."""
 
     @abstractmethod
     def runs_handlers(self, task: trio.lowlevel.Task) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterable, Awaitable, Callable
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from typing import Any, Literal, NamedTuple
 
@@ -13,6 +13,7 @@ from trio_extreme.checkpoints.texts import BEFORE_FIRST
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import EventNotFound, InvalidArgument, StreamDeleted, StreamNotFound, refuse
 from trio_extreme.listeners.handlers import STOP
+from trio_extreme.listeners.missing_projections import expecting_stream
 from trio_extreme.listeners.retry_logging import Outage, logger
 from trio_extreme.listeners.status import ListenerState
 from trio_extreme.model.events import Event
@@ -97,6 +98,10 @@ class Source:
         """The checkpoint that a rebuild stores."""
         before_start = self.before_start
         return self.beginning if before_start is None else before_start
+
+    def expected(self) -> AbstractAsyncContextManager[None]:
+        """Return a context manager that warns if a projection has not written the stream."""
+        return expecting_stream(self.conn, self.stream, self._credentials)
 
     def unless_offline(self, state: ListenerState) -> ListenerState:
         """Return OFFLINE instead of a state that needs the server, if there is none."""

@@ -15,6 +15,7 @@ from typing import TypeAlias, TypeVar
 
 import trio
 
+from trio_extreme.model.events import Event
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.reminders import Reminder
 
@@ -52,6 +53,11 @@ class Waits:
     def wake(self) -> None:
         self.is_asleep = False
         self._asleep.unpark_all()
+
+    def count_events(self) -> int:
+        """Return the number of events whose handlers are being waited for."""
+        subjects = [subject for _, subject in self.open.values()]
+        return sum(len(each) if isinstance(each, list) else isinstance(each, Event) for each in subjects)
 
     @contextmanager
     def of(self, what: str, subject: object = None) -> Iterator[object]:

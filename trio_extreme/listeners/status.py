@@ -7,9 +7,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime
 from enum import Enum
+from typing import NamedTuple
 
 import trio
 
+from trio_extreme.model.events import Event
 from trio_extreme.model.values import Position
 
 _RATE_SECONDS = 10.0
@@ -88,6 +90,16 @@ class ListenerStatus:
     partitions: tuple[PartitionStatus, ...] = ()
     dead_letters: int | None = None
     dead_letter_seconds: float | None = None
+
+
+class Activity(NamedTuple):
+    """What a partition, or a listener without partitions, is doing."""
+
+    checkpoint: int | Position | None
+    #: The first event that it has received and not handled.
+    oldest: Event | None
+    last_error: Exception | None
+    is_retrying: bool
 
 
 class Rate:

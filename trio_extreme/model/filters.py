@@ -7,6 +7,7 @@ groups.
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -57,12 +58,12 @@ class Filter:
     @classmethod
     def by_stream(cls, *prefixes: str, regex: str | None = None) -> Filter:
         """Select events whose stream name begins with one of the prefixes, or contains the regular expression."""
-        return cls("stream", prefixes, regex)
+        return _warn_of_wildcards(cls("stream", prefixes, regex))
 
     @classmethod
     def by_type(cls, *prefixes: str, regex: str | None = None) -> Filter:
         """Select events whose type begins with one of the prefixes, or contains the regular expression."""
-        return cls("type", prefixes, regex)
+        return _warn_of_wildcards(cls("type", prefixes, regex))
 
     @classmethod
     def by_index(cls, name: str) -> Filter:
@@ -101,6 +102,16 @@ class Filter:
             return "Filter.exclude_system()"
         arguments = ", ".join(map(repr, self.prefixes)) or f"regex={self.regex!r}"
         return f"Filter.by_{self.by}({arguments})"
+
+
+def _warn_of_wildcards(filter: Filter) -> Filter:
+    for prefix in filter.prefixes:
+        if "*" in prefix:
+            msg = (
+                "%r: a prefix has no wildcards, so %r matches only names with an asterisk; leave it out, or use regex="
+            )
+            logging.getLogger("trio_extreme.subscriptions").warning(msg, filter, prefix)
+    return filter
 
 
 def _check(argument: str, noun: str, value: str) -> None:

@@ -2,35 +2,52 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
-from typing import overload
+from typing import Any, TypeAlias, TypeVar, overload
 from uuid import UUID
 
 from trio_extreme.client import validation
 from trio_extreme.engine.mailbox import Opened
 from trio_extreme.errors import InvalidArgument
+from trio_extreme.listeners.typed import TypedEvent, with_body
 from trio_extreme.model.events import LINK_TYPE, YEAR_1, YEAR_1970, Event, LogEvent, NewEvent, PersistentEvent
 from trio_extreme.model.typed.body_checks import is_body
 from trio_extreme.model.values import Position
 from trio_extreme.reading.persistent_buffer import GroupConnection
 from trio_extreme.wire.schema import EventRecord, ResolvedEvent, ResolvedIndexedEvent
 
+T = TypeVar("T")
+_Plain: TypeAlias = bytes | str | float | Mapping[Any, Any] | Sequence[Any] | None
+
 _TICKS_PER_MICROSECOND = 10
 _UTC_FLAG = 1 << 62
 
 
 @overload
-def recorded(
+def recorded(  # type: ignore[overload-overlap]
     type: str,
-    data: object = b"",
+    data: _Plain = b"",
     *,
     number: int = 0,
     stream: str = "test-1",
-    metadata: object = b"",
+    metadata: _Plain = b"",
     id: UUID | None = None,
     created: datetime | None = None,
     link: tuple[str, int] | None = None,
 ) -> Event: ...
+@overload
+def recorded(
+    type: str,
+    data: T,
+    *,
+    number: int = 0,
+    stream: str = "test-1",
+    metadata: T,
+    id: UUID | None = None,
+    created: datetime | None = None,
+    link: tuple[str, int] | None = None,
+) -> TypedEvent[T]: ...
 @overload
 def recorded(
     type: str,
@@ -75,9 +92,9 @@ def recorded(
     It is the `Event` that reading a stream returns. With `position` it is a `LogEvent`, as from the log of all streams;
     with `retry_count` it is the `PersistentEvent` of a group, which cannot be acked, because it has no subscription.
 
-    `data` and `metadata` are bytes or JSON values; `data` may also be a body that `NewEvent.of` takes. `link` is the
-    stream and the number of the link through which the event came, such as `("$ce-person", 41)`. Raises
-    `InvalidArgument` for an event that no server would send.
+    `data` and `metadata` are bytes or JSON values; `data` may also be a body that `NewEvent.of` takes, and the result
+    is then a `TypedEvent` with that `body`. `link` is the stream and the number of the link through which the event
+    came, such as `("$ce-person", 41)`. Raises `InvalidArgument` for an event that no server would send.
     """
     if position is not None and retry_count is not None:
         msg = "position: give either position or retry_count, because the events of a group have no position"
@@ -92,14 +109,17 @@ def recorded(
     extra = metadata if isinstance(metadata, bytes) else NewEvent.json(type, None, metadata).metadata
     event = _record(NewEvent(type, body, extra, id=id, is_json=not isinstance(data, bytes)), stream, number, created)
     through = None if link is None else _record(NewEvent(LINK_TYPE, f"{number}@{stream}".encode()), *link, created)
+    made: Event
     if position is not None:
         offsets = {"commit_position": position.commit, "prepare_position": position.prepare}
-        return LogEvent(ResolvedEvent(event=event, link=through, **offsets))
-    if retry_count is not None:
+        made = LogEvent(ResolvedEvent(event=event, link=through, **offsets))
+    elif retry_count is not None:
         connection = GroupConnection(object(), Opened(0, None), 0, is_of_log=False)
         acked = event if through is None else through
-        return PersistentEvent(connection, acked.event_id, acked.event_number, event, through, retry_count)
-    return Event(ResolvedIndexedEvent(event=event, link=through))
+        made = PersistentEvent(connection, acked.event_id, acked.event_number, event, through, retry_count)
+    else:
+        made = Event(ResolvedIndexedEvent(event=event, link=through))
+    return with_body(made, data) if is_body(data) else made
 
 
 def _record(event: NewEvent, stream: str, number: int, created: datetime) -> EventRecord:

@@ -1,7 +1,7 @@
 // Everything about one event, and the others of its correlation.
 import { parse, showContent } from "./events.js";
 import { shareSearched } from "./feed.js";
-import { address, colour, facts, load, make, time } from "./tools.js";
+import { address, ask, colour, facts, load, make, time } from "./tools.js";
 
 const STEP = 28;
 const INDENT = 18;
@@ -30,32 +30,48 @@ export async function showEvent(main, query, signal) {
       event.later && make("a", { href: address("event", { name, number: event.later }) }, "later →")),
     facts(values),
     showContent(event));
+  // An event without a correlation id gives its own id to the events that it causes.
+  await showCorrelated(main, event, correlationOf(event) ?? event.id, signal);
+}
+
+function correlationOf(event) {
   const correlation = parse(event.metadata)?.$correlationId;
-  if (typeof correlation === "string") await showCorrelated(main, event, correlation, signal);
+  return ["string", "number"].includes(typeof correlation) ? String(correlation) : undefined;
 }
 
 async function showCorrelated(main, event, correlation, signal) {
   const progress = make("progress", { max: 1, "aria-label": "searched" });
   const place = make("div", { class: "causes" });
-  main.append(make("h2", {}, "Correlated events"), place, progress);
-  // The standard projection $by_correlation_id links them. Without it, the log has to be searched.
-  let answer = await load("stream", { name: `$bc-${correlation}` }, signal);
-  const view = answer?.missing ? "log" : "stream";
-  const wanted = view === "log" ? { correlation } : { name: `$bc-${correlation}` };
+  // Most events without a correlation id have caused nothing, and a failed search for them is no news.
+  const isGuess = correlationOf(event) === undefined;
+  const section = make("div", { hidden: isGuess }, make("h2", {}, "Correlated events"), place, progress);
+  main.append(section);
   const found = new Map([[event.id, event]]);
-  let next = "";
-  let first;
-  while (answer !== null && next !== null && found.size < 500) {
-    answer = await load(view, { ...wanted, before: next }, signal);
-    if (answer === null) return;
-    for (const other of answer.events) {
-      if (parse(other.metadata)?.$correlationId === correlation) found.set(other.id, other);
+
+  /** Add the events of a view, and return whether its stream exists. */
+  async function search(view, wanted) {
+    let next = "";
+    let first;
+    while (next !== null && found.size < 500) {
+      const answer = await (isGuess ? ask : load)(view, { ...wanted, before: next }, signal);
+      if (answer === null || answer.error || signal.aborted) return true;
+      if (answer.missing) return false;
+      for (const other of answer.events) {
+        if (correlationOf(other) === correlation || other.id === correlation) found.set(other.id, other);
+      }
+      first ??= answer.first;
+      next = answer.next;
+      progress.value = shareSearched(first, answer);
+      place.replaceChildren(draw([...found.values()], event.id));
+      section.hidden = isGuess && found.size === 1;
     }
-    first ??= answer.first;
-    next = answer.next;
-    progress.value = shareSearched(first, answer);
-    place.replaceChildren(draw([...found.values()], event.id));
+    return true;
   }
+
+  // The standard projection $by_correlation_id links them, except for the first cause. Only the log has all.
+  const hasLinks = await search("stream", { name: `$bc-${correlation}` });
+  const lacksRoot = !found.has(correlation) && [...found.values()].some((other) => parse(other.metadata)?.$causationId === correlation);
+  if (!hasLinks || lacksRoot) await search("log", { correlation });
   progress.remove();
 }
 

@@ -42,7 +42,8 @@ function showEvents(main, view, query, signal, fields) {
 
 function describe(event, withStream) {
   const { stream, number } = event.link ?? event;
-  const reason = event.link && parse(event.link.metadata)?.reason;
+  const parked = event.link && parse(event.link.metadata);
+  const reason = [parked?.error, parked?.reason].filter((text) => typeof text === "string" && text !== "").join(": ");
   return make("li", {}, make("details", { open: UNFOLDED in localStorage },
     make("summary", {},
       time(event.created),
@@ -50,7 +51,7 @@ function describe(event, withStream) {
       make("span", { class: "type", "--colour": colour(event.type) }, event.type),
       withStream || event.link ? make("a", { href: address("stream", { name: event.stream }) }, event.stream) : null,
       event.resolved ? null : make("em", {}, "the event is gone"),
-      typeof reason === "string" ? make("em", {}, reason) : null),
+      reason ? make("em", {}, reason) : null),
     showContent(event)));
 }
 

@@ -3,6 +3,7 @@ import { showChart } from "./chart.js";
 import { showEvent } from "./event.js";
 import { showLog, showStream } from "./events.js";
 import { showGroups } from "./groups.js";
+import { showListeners } from "./listeners.js";
 import { showMetadata } from "./metadata.js";
 import { showFaults, showProjection, showProjections } from "./projections.js";
 import { showStreams } from "./streams.js";
@@ -10,7 +11,7 @@ import { load } from "./tools.js";
 
 const VIEWS = {
   streams: showStreams, log: showLog, stream: showStream, event: showEvent, groups: showGroups, chart: showChart,
-  metadata: showMetadata, projections: showProjections, projection: showProjection,
+  listeners: showListeners, metadata: showMetadata, projections: showProjections, projection: showProjection,
 };
 let leaving = new AbortController();
 

@@ -40,7 +40,7 @@ export function table(columns, rows) {
 }
 
 /** Ask the server for a view. If it cannot answer, the result has only an `error`. */
-async function ask(view, query, signal) {
+export async function ask(view, query, signal) {
   try {
     return await (await fetch(`view/${view}?${new URLSearchParams(query)}`, { signal })).json();
   } catch {

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from trio_extreme.checkpoints.sql.session import Session
-from trio_extreme.checkpoints.sql.statements import SQLITE, TABLE_NAME, Result
+from trio_extreme.checkpoints.sql.statements import Result
 from trio_extreme.model.values import Position
 
 DEAD_LETTERS: Final = "trio_extreme_dead_letters"
@@ -78,16 +78,10 @@ class DeadLetterTable:
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        self._name = session.table.removesuffix(TABLE_NAME) + DEAD_LETTERS
+        self._name = session.table_beside(DEAD_LETTERS)
 
     async def exists(self) -> bool:
-        """Return whether there is a table that this role may read."""
-        if self._session.statements is SQLITE:
-            sql = "SELECT count(*) FROM sqlite_master WHERE name = %s"
-        else:
-            sql = "SELECT has_table_privilege(to_regclass(%s), 'SELECT')"
-        ((found,),) = await self._session.query(sql, self._name.replace("%%", "%"))
-        return bool(found)
+        return await self._session.can_read(DEAD_LETTERS)
 
     async def create(self) -> None:
         await self._session.create_table(CREATE.format(table=self._name))
@@ -108,6 +102,14 @@ class DeadLetterTable:
         if partitions == 1:
             return await self._select(_IN_ORDER)
         return await self._select(_IN_PARTITION + _IN_ORDER, partitions, partition)
+
+    async def rows_of_all(self) -> dict[str, list[Row]]:
+        """Return the rows of every listener, oldest first."""
+        found: dict[str, list[Row]] = {}
+        sql = f"SELECT listener, {_COLUMNS} FROM {self._name}{_IN_ORDER}"  # noqa: S608 - constants
+        for listener, *values in await self._session.query(sql) if await self.exists() else ():
+            found.setdefault(listener, []).append(_row_of(*values))
+        return found
 
     async def heads(self) -> list[Row]:
         return await self._select(_IS_HEAD)
@@ -151,13 +153,14 @@ class DeadLetterTable:
         await (self._run(sql) if key is None else self._run(sql + _OF_KEY, str(key)))
 
     async def _select(self, rest: str, *parameters: object) -> list[Row]:
-        return [
-            Row(int(key), first if prepare == _IN_STREAM else Position(first, prepare), *others)
-            for key, first, prepare, *others in (await self._run(_SELECT + rest, *parameters)).rows
-        ]
+        return [_row_of(*values) for values in (await self._run(_SELECT + rest, *parameters)).rows]
 
     async def _run(self, sql: str, *parameters: object) -> Result:
         return await self._session.execute(sql.format(table=self._name), self._session.name, *parameters)
+
+
+def _row_of(key: str, checkpoint: int, prepare: int, *others: Any) -> Row:
+    return Row(int(key), checkpoint if prepare == _IN_STREAM else Position(checkpoint, prepare), *others)
 
 
 def _primary_key(key: int, checkpoint: int | Position) -> tuple[str, int, int]:

@@ -30,7 +30,7 @@ _RELEASE_TIME = 2.0
 """Seconds in which the server releases the lock of a process that has just ended."""
 _RETRY_DELAY = 0.1
 
-_NOT_PICKLED = ("_database", "_dialect", "_holders", "_standbys", "_memories")
+_NOT_PICKLED = ("_database", "_dialect", "_shares_connection", "_holders", "_standbys", "_memories")
 
 
 def _is_schema_name(schema: object) -> bool:
@@ -62,7 +62,7 @@ class DriverStore(SqlCheckpoints[Db]):
             refuse("schema", "None, unless the database is PostgreSQL", schema)
         super().__init__()
         self._address, self._schema, self._timeout, self._pool_size = address, schema, timeout, pool_size
-        self._dialect = self._database.dialect
+        self._dialect, self._shares_connection = self._database.dialect, self._database.shares_connection
         self._memories: dict[str, Memory] = {}
 
     def __repr__(self) -> str:
@@ -116,6 +116,13 @@ class DriverStore(SqlCheckpoints[Db]):
 def lock_timeout_of(store: object) -> float | None:
     """Return the `timeout` of a store that has PostgreSQL's locks, or None for any other."""
     return store._timeout if isinstance(store, DriverStore) and store._database.is_postgres else None  # noqa: SLF001
+
+
+def storage_of(store: object) -> object:
+    """Return a value that is equal for two stores that are known to keep the same checkpoints."""
+    if isinstance(store, DriverStore):
+        return store._address, store._schema  # noqa: SLF001 - no part of the interface
+    return getattr(store, "_identity", id(store))
 
 
 def pool_of(store: DriverStore[Any]) -> AbstractContextManager[Pool]:

@@ -18,7 +18,14 @@ import trio
 
 from trio_extreme.checkpoints.base import CheckpointMoved, DatabaseUnavailable
 from trio_extreme.checkpoints.sql.errors import Cause, first_line, is_rejected_data
-from trio_extreme.checkpoints.sql.statements import TABLE_NAME, Result, Statements
+from trio_extreme.checkpoints.sql.statements import (
+    POSTGRES_CAN_READ,
+    SQLITE,
+    SQLITE_CAN_READ,
+    TABLE_NAME,
+    Result,
+    Statements,
+)
 from trio_extreme.checkpoints.transactional import CommitRejected
 from trio_extreme.errors import CheckpointError, InvalidArgument
 
@@ -173,6 +180,16 @@ class Session(ABC):
 
     async def query(self, sql: str, *parameters: object) -> list[tuple[Any, ...]]:
         return (await self.execute(sql, *parameters)).rows
+
+    def table_beside(self, name: str) -> str:
+        """Return a further table of the store's own, as a statement with parameters names it."""
+        return self.table.removesuffix(TABLE_NAME) + name
+
+    async def can_read(self, name: str) -> bool:
+        """Return whether such a table exists, and this role may read it. It works in PostgreSQL and SQLite."""
+        sql = SQLITE_CAN_READ if self.statements is SQLITE else POSTGRES_CAN_READ
+        ((found,),) = await self.query(sql, self.table_beside(name).replace("%%", "%"))
+        return bool(found)
 
     async def create_table(self, sql: str) -> None:
         """Create a further table of the store's own, outside a transaction."""

@@ -43,6 +43,7 @@ MYSQL = Statements(
 MYSQL_NAME_AS_HEX = "SELECT HEX(CONVERT(name USING utf8mb4)) FROM {table} WHERE name = %s"
 
 SQLITE = Statements(insert="INSERT OR IGNORE INTO {table} (checkpoint, name) VALUES (%s, %s)")
+SQLITE_CAN_READ = "SELECT count(*) FROM sqlite_master WHERE name = %s"
 
 # `{id}` is the table's number in the catalog. With it, a statement finds nothing in a table that has replaced ours.
 POSTGRES = Statements(
@@ -65,6 +66,7 @@ POSTGRES_SERIALIZABLE = POSTGRES._replace(
 )
 #: It follows `compare_and_swap`, and takes a lock until the transaction ends.
 POSTGRES_MARK = " AND pg_try_advisory_xact_lock_shared(CAST(%s AS bigint))"
+POSTGRES_CAN_READ = "SELECT has_table_privilege(to_regclass(%s), 'SELECT')"
 POSTGRES_CHECK_AND_LOAD = "SELECT to_regclass(%s) = {id}, (SELECT checkpoint FROM {table} WHERE name = %s LIMIT 1)"
 POSTGRES_LOAD_MANY = """
     SELECT name, checkpoint FROM {table} WHERE (name = %s OR starts_with(name, %s)) AND tableoid = {id} ORDER BY name

@@ -12,6 +12,9 @@ import trio
 from trio_extreme.checkpoints.sql.session import Db, Move, Session
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
 
+OBSERVER = ""
+"""The name of a session that is no listener's. It neither runs `setup` nor creates the table of checkpoints."""
+
 
 class SqlCheckpoints(TransactionalCheckpoints[Db]):
     """A store that opens a connection for each listener, and commits only through the one that holds the name."""
@@ -19,6 +22,8 @@ class SqlCheckpoints(TransactionalCheckpoints[Db]):
     _transaction_class: type[Db]
     #: The kind of database, as SQLAlchemy and Django name it.
     _dialect: str
+    #: Whether all its sessions have the same connection.
+    _shares_connection = False
 
     def __init__(self) -> None:
         self._holders: dict[str, Session] = {}

@@ -45,7 +45,7 @@ def check_entries(entries: Iterable[DeadLetterEntry]) -> list[DeadLetterEntry]:
 
 async def list_entries(session: Session) -> list[DeadLetterEntry]:
     table = DeadLetterTable(session)
-    return [_entry_of(row) for row in await table.rows()] if await table.exists() else []
+    return [entry_of(row) for row in await table.rows()] if await table.exists() else []
 
 
 async def request_retry(session: Session, entries: list[DeadLetterEntry] | None) -> None:
@@ -71,7 +71,7 @@ async def discard(session: Session, entries: list[DeadLetterEntry]) -> int:
         return sum([await table.remove(entry.key_hash, entry.checkpoint) for entry in entries])
 
 
-def _entry_of(row: Row) -> DeadLetterEntry:
+def entry_of(row: Row) -> DeadLetterEntry:
     added = datetime.fromtimestamp(row.added, UTC)
     return DeadLetterEntry(
         row.checkpoint, row.stream, row.number, UUID(row.id), row.key, added, row.error, bool(row.is_gone)

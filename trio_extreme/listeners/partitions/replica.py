@@ -46,11 +46,11 @@ class Replica:
     def __init__(self, options: Options, control: Control, waits: Waits, on_progress: Callable[[], None]) -> None:
         self.waits = waits
         self.view = View(options, control, waits)
-        #: A handler has ended the listener.
+        #: A handler has ended the listener, or it stops gracefully.
         self.is_stopping = False
         #: This replica halts all others, and no partition runs. Or a listener without partitions has the name.
         self.is_quiet = False
-        #: Tasks wait here for a change of `is_quiet` or of the state.
+        #: Tasks wait here for a change of `is_quiet` or of the state, or for the end of a worker.
         self.changed = trio.lowlevel.ParkingLot()
         self.pool: Borrower
         self._options = options
@@ -69,6 +69,12 @@ class Replica:
     def wake(self) -> None:
         """Take the next step at once."""
         self._control.changed.set()
+
+    def stop(self) -> None:
+        """Let all partitions finish their transactions, and take no others."""
+        self.is_stopping = True
+        for worker in self.view.workers.values():
+            worker.leave()
 
     def row(self, layout: Layout, number: int) -> PartitionRow:
         return PartitionRow(self._options, layout, number, self.view.watch, self.pool, self._session)
@@ -291,10 +297,9 @@ class Replica:
         finally:
             self.view.retire(worker)
             self.wake()
+            self.changed.unpark_all()
             if worker.stop_signal.is_final:
-                self.is_stopping = True
-                for other in self.view.workers.values():
-                    other.leave()
+                self.stop()
 
     def _warn_of_deadlock(self) -> None:
         if not self._has_warned_of_deadlock:

@@ -21,7 +21,7 @@ from trio_extreme.listeners.partitions.rows import load_rows, replace_rows
 from trio_extreme.listeners.reaching import Waiter, Waiters
 from trio_extreme.listeners.runner import SEARCH_DELAY, Look, Replay, Runner
 from trio_extreme.listeners.stalls import Waits
-from trio_extreme.listeners.status import ListenerState, ListenerStatus
+from trio_extreme.listeners.status import Activity, ListenerState, ListenerStatus
 from trio_extreme.listeners.transactions import TransactionalProgress
 from trio_extreme.model.events import Event
 from trio_extreme.model.values import Position
@@ -44,6 +44,21 @@ class PartitionedRunner(Runner):
     @property
     def status(self) -> ListenerStatus:
         return self._view.status
+
+    def activities(self) -> dict[int, Activity]:
+        return {
+            number: Activity(each.progress.checkpoint, each.oldest, each.handler.last_error, bool(each.handler.retried))
+            for number, each in self._view.workers.items()
+        }
+
+    async def finish(self) -> None:
+        self._replica.stop()
+        await trio.lowlevel.checkpoint()
+        while self._view.workers:
+            await self._replica.changed.park()
+
+    def count_unfinished(self) -> int:
+        return sum(worker.progress.waits.count_events() for worker in self._view.workers.values())
 
     def runs_handlers(self, task: trio.lowlevel.Task) -> bool:
         return any(worker.task is task for worker in self._view.workers.values())

@@ -1,6 +1,7 @@
 """`python -m django count_sales` runs the listener. Several can run at once, and each order still counts once."""
 
 import signal
+import sys
 from collections import Counter
 
 from django.core.management.base import BaseCommand
@@ -28,6 +29,6 @@ class Command(BaseCommand):
         listener = blocking.Listener(
             conn, "orders", count, checkpoints=DjangoCheckpoints(), standby=True, batch=500, on_error=DeadLetter()
         )
-        with blocking.CancelScope() as scope:
-            signal.signal(signal.SIGTERM, lambda *_: scope.cancel())
-            listener.run()
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+        with blocking.run_listeners(listener) as running:
+            running.wait()

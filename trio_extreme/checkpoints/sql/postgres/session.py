@@ -38,6 +38,7 @@ from trio_extreme.checkpoints.sql.statements import (
     POSTGRES_SWAP_UNLOCKED,
     Result,
 )
+from trio_extreme.checkpoints.sql.store import OBSERVER
 from trio_extreme.checkpoints.transactional import StalePlan
 from trio_extreme.errors import CheckpointError
 from trio_extreme.net.nursery import open_plain_nursery
@@ -93,7 +94,7 @@ class PostgresSession(DriverSession):
             except self.driver_error as error:
                 raise self._explain(error) from error
             await self.run_own(self._prepare_in, schema)
-            if schema is None:
+            if schema is None and self.name != OBSERVER:
                 self._warn_of_other_schema()
             yield
             nursery.cancel_scope.cancel()

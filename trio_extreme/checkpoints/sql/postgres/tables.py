@@ -22,6 +22,7 @@ from trio_extreme.checkpoints.drivers.base import Connection
 from trio_extreme.checkpoints.sql.errors import NO_TABLE, code_of, first_line
 from trio_extreme.checkpoints.sql.postgres.setup import SetupBlocked
 from trio_extreme.checkpoints.sql.statements import POSTGRES, TABLE_NAME
+from trio_extreme.checkpoints.sql.store import OBSERVER
 from trio_extreme.errors import CheckpointError, InvalidArgument
 
 _FIND = """
@@ -88,6 +89,10 @@ def prepare_tables(
     connection: Connection, name: str, schema: str | None, setup: Callable[[], None], memory: Memory
 ) -> Table:
     """Create what is missing and run `setup`, in one transaction. Raises `DatabaseUnavailable` during a restore."""
+    if name == OBSERVER:
+        if (found := _find(connection, schema)) is None:
+            raise CheckpointError(f"{connection.database.title} has no table {TABLE_NAME} on its search path")
+        return found
     # A stricter level would hide a table that was created while this waits for the lock.
     with read_committed(connection):
         # `IF NOT EXISTS` fails if another session creates the same at that moment.

@@ -1,0 +1,186 @@
+"""`trio-extreme listeners`, and `doctor` with the database of the read models."""
+
+import json
+import os
+import socket
+import sqlite3
+from contextlib import closing, contextmanager
+
+import pytest
+
+from tests.checkpoints.models import PostgresModel, SqliteModel
+from tests.cli.shell import run_on_terminal
+from tests.faces.using import wait_until
+from tests.support.postgres import dsn, postgres
+from trio_extreme import ALL, DeadLetter, Filter, NewEvent, Retry, blocking
+from trio_extreme.listeners.dead_letters import monitor, queues
+from trio_extreme.listeners.partitions.layouts import hash_of
+from trio_extreme.listeners.service import members, publishing
+
+__all__ = ["dsn", "postgres"]
+
+HERE = f"{socket.gethostname()}:{os.getpid()}"
+
+
+class Shop:
+    """A service whose handler fails for the streams in `bad`."""
+
+    def __init__(self, server, model, option):
+        self.server, self.model, self.option = server, model, option
+        self.bad = set()
+
+    def handle(self, event, db):
+        if event.stream in self.bad:
+            raise KeyError("card 4111")
+        db.execute(f"INSERT INTO seen VALUES ({event.number})")  # noqa: S608 - a number
+
+    @contextmanager
+    def running(self, **listeners):
+        with blocking.open_connection(self.server.admin_url) as conn:
+            common = {"checkpoints": self.model.store(), "filter": Filter.by_stream("bike-"), "standby": True}
+            made = [
+                blocking.Listener(conn, ALL, self.handle, name=name, **common | own) for name, own in listeners.items()
+            ]
+            with blocking.run_listeners(*made) as running:
+                yield running
+
+
+@pytest.fixture(params=["sqlite", pytest.param("postgres", marks=pytest.mark.postgres)])
+def shop(request, server, tmp_path, monkeypatch):
+    monkeypatch.setattr(publishing, "_AFTER_CHANGE", 0.05)
+    monkeypatch.setattr(publishing, "_SAMPLE_INTERVAL", 0.05)
+    monkeypatch.setattr(members, "_FAILING_TIME", 0.2)
+    monkeypatch.setattr(monitor, "_POLL_INTERVAL", 0.1)
+    monkeypatch.setattr(queues, "_FIRST_DELAY", 300)
+    if request.param == "sqlite":
+        return Shop(server, SqliteModel(tmp_path / "shop.db"), ("--sqlite", str(tmp_path / "shop.db")))
+    address = request.getfixturevalue("dsn")
+    return Shop(server, PostgresModel(address), ("--postgres", address))
+
+
+def doctor(cli, shop):
+    """Return the exit code, and the warnings about listeners."""
+    result = cli("doctor --strict", shop.server.admin_url, *shop.option)
+    lines = [json.loads(line) for line in result.out.splitlines()]
+    return result.code, [line["says"].partition("; see")[0] for line in lines if line["step"] == "listeners"]
+
+
+def until_shown(cli, shop, keys, wanted):
+    wait_until(lambda: cli("listeners", *shop.option).values(*keys.split()) == wanted)
+
+
+def test_an_operator_finds_discards_and_retries_dead_letters(cli, shop):
+    def act(words):
+        return cli("listeners", *shop.option, *words.split())
+
+    with shop.running(balances={"on_error": DeadLetter()}) as running:
+        until_shown(cli, shop, "listener partition state replica dead_letters", [("balances", None, "live", HERE, 0)])
+        assert doctor(cli, shop) == (0, [])
+        shop.bad = {"bike-1", "bike-2"}
+        for stream in "bike-1", "bike-2", "bike-1":
+            shop.server.append(stream, NewEvent("Returned"))
+        running.settle()
+        until_shown(cli, shop, "last_error dead_letters is_stalled", [("KeyError", 3, False)])
+        assert doctor(cli, shop) == (1, ["listener 'balances' has 3 dead letters"])
+        listed = act("dead-letters balances")
+        assert listed.values("stream", "number", "error") == [
+            ("bike-1", 0, "KeyError"),
+            ("bike-2", 0, "KeyError"),
+            ("bike-1", 1, None),
+        ]
+        assert "trio-extreme read --from 0 --count 1 -- bike-1" in listed.err
+        act("discard balances bike-2/0 bike-3/0 --yes").assert_fails(1, "bike-3/0 is no dead letter")
+        act("retry balance").assert_fails(1, "has no listener 'balance'")
+        assert act("discard balances bike-2/0 --yes").json() == {
+            "listener": "balances",
+            "result": "discarded",
+            "entries": 1,
+        }
+        shop.bad = set()
+        assert act("retry balances").json()["entries"] == 2
+        wait_until(lambda: shop.model.rows() == [0, 1])
+        assert doctor(cli, shop) == (0, [])
+        assert "4111" not in str(shop.model.query("SELECT * FROM trio_extreme_replicas"))
+
+
+def test_a_stuck_listener_names_its_event_and_a_waiting_replica_does_not_hide_it(cli, shop):
+    options = {"on_error": Retry(10_000, max_backoff=0.1)}
+    with shop.running(rentals=options), shop.running(rentals=options):
+        shop.bad = {"bike-7"}
+        shop.server.append("bike-7", NewEvent("Returned"))
+        stuck = {"stream": "bike-7", "number": 0}
+        until_shown(cli, shop, "state is_stalled stuck_on last_error", [("live", True, stuck, "KeyError")])
+        assert cli("listeners", *shop.option).json()["lag_seconds"] > 0
+        assert doctor(cli, shop) == (1, ["listener 'rentals' is stuck on bike-7/0"])
+        shop.bad = set()
+        until_shown(cli, shop, "is_stalled stuck_on", [(False, None)])
+
+
+def test_a_missing_stale_or_damaged_status_is_unknown(cli, shop):
+    shop.server.append("bike-1", NewEvent("Returned"))
+    with shop.running(rentals={}) as running:
+        running.settle()
+        until_shown(cli, shop, "state", [("live",)])
+        ((status,),) = shop.model.query("SELECT status FROM trio_extreme_replicas")
+    shop.model.query("INSERT INTO trio_extreme_checkpoints VALUES ('rentals:moved', 'a marker')")
+    now = "date_part('epoch', now())" if "--postgres" in shop.option else "strftime('%s', 'now')"
+    for row in None, f"'killed', {now} - 35, '{status}'", f"'later', {now}, '[1]'":
+        if row:
+            shop.model.query(f"INSERT INTO trio_extreme_replicas VALUES ({row})")  # noqa: S608 - ours
+        result = cli("listeners", *shop.option)
+        assert result.values("listener", "state", "replica", "lag_seconds") == [("rentals", "unknown", None, None)]
+        assert "no replica has reported within 30 s" in result.err
+    assert doctor(cli, shop) == (1, ["listener 'rentals' has no current status"])
+
+
+@pytest.mark.parametrize("shop", [pytest.param("postgres", marks=pytest.mark.postgres)], indirect=True)
+def test_each_partition_is_shown_by_its_owner(cli, shop):
+    options = {
+        "rentals": {"partitions": 4, "on_error": Retry(10_000, max_backoff=0.1)},
+        "usage": {"on_error": DeadLetter()},
+    }
+    with shop.running(**options), shop.running(**options):
+        shop.bad = {"bike-7"}
+        until_shown(cli, shop, "partition state", [*((number, "live") for number in range(4)), (None, "live")])
+        shop.server.append("bike-7", NewEvent("Returned"))
+        wanted = [(number == hash_of("bike-7") % 4, 0) for number in range(4)]
+        until_shown(cli, shop, "is_stalled dead_letters", [*wanted, (False, 1)])
+        assert len(shop.model.query("SELECT id FROM trio_extreme_replicas")) == 2
+
+
+def test_a_terminal_gets_a_table_in_which_names_stay_text(shop):
+    shop.bad = {"bike-\x1b[31m"}
+    shop.server.append("bike-\x1b[31m", NewEvent("Returned"))
+    with shop.running(**{"a\x1b[2J": {"on_error": DeadLetter()}}) as running:
+        running.settle()
+    table = run_on_terminal("listeners", *shop.option)
+    assert table.lines[0].split()[:3] == ["LISTENER", "PARTITION", "STATE"]
+    assert table.lines[1].split() == ["a\\x1b[2J", "-", "unknown", "-", "-", "-", "KeyError", "1"]
+    letters = run_on_terminal("listeners", *shop.option, "dead-letters", "a\x1b[2J")
+    assert letters.lines[1].split()[::2] == ["bike-\\x1b[31m/0", "KeyError"]
+    assert "\x1b" not in table.out + letters.out
+
+
+def test_a_wrong_database_is_an_error_and_is_not_changed(cli, shop):
+    shop.model.query("CREATE TABLE other (number INTEGER)")
+    cli("listeners", *shop.option).assert_fails(1, "trio_extreme_checkpoints")
+    assert doctor(cli, shop) == (1, [])
+    if "--sqlite" in shop.option:
+        with closing(sqlite3.connect(shop.option[1])) as db:
+            assert db.execute("PRAGMA journal_mode").fetchall() == [("delete",)]
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        ("", "name the database"),
+        ("--sqlite nothing.db", "there is no file"),
+        ("--sqlite a --postgres b", "only one of"),
+        ("--postgres dbname=shop retry", "needs the name of a listener"),
+        ("--postgres dbname=shop retry a --all", "are for discard"),
+        ("--postgres dbname=shop discard a --yes", "either events"),
+        ("--postgres dbname=shop discard a --all", "add --yes"),
+    ],
+)
+def test_wrong_usage_is_explained(cli, words, message):
+    cli(f"listeners {words}").assert_fails(2, message)

@@ -1,0 +1,33 @@
+"""Errors and warnings that lead a new user to the cause."""
+
+import pytest
+
+import trio_extreme
+from trio_extreme import Filter, NotReady, OperationTimedOut, ServerError, StreamNotFound, TemporaryError
+
+
+def test_one_class_catches_the_five_errors_that_mean_try_again():
+    values = {name: getattr(trio_extreme, name) for name in trio_extreme.__all__}
+    found = {name for name, value in values.items() if isinstance(value, type) and issubclass(value, TemporaryError)}
+    five = {"ConnectionLost", "NotReady", "OperationTimedOut", "OutcomeUnknown", "TooManyConflicts"}
+    assert found == {"TemporaryError", *five}
+    assert issubclass(NotReady, ServerError)
+    assert issubclass(OperationTimedOut, TimeoutError)
+
+
+@pytest.mark.parametrize(
+    ("stream", "projection"),
+    [("$ce-order-line", "$by_category"), ("$et-Placed", "$by_event_type"), ("$bc-7", "$by_correlation_id")],
+)
+def test_a_missing_stream_of_links_names_its_projection_and_advises_no_append(stream, projection):
+    assert projection in str(StreamNotFound(stream))
+    assert "append" not in str(StreamNotFound(stream))
+    assert "append" in str(StreamNotFound(stream[1:]))
+
+
+@pytest.mark.parametrize("make", [Filter.by_stream, Filter.by_type])
+def test_a_wildcard_in_a_prefix_is_warned_of(make, caplog):
+    make("orders-"), make(regex="orders-.*")
+    assert not caplog.records
+    assert make("a", "orders-*").prefixes == ("a", "orders-*")
+    assert "a prefix has no wildcards, so 'orders-*' matches only names with an asterisk" in caplog.text

@@ -1,0 +1,47 @@
+// The listeners of all replicas, from the database of their read models.
+import { address, keepShown, make, note } from "./tools.js";
+
+export async function showListeners(main, query, signal) {
+  const place = make("div");
+  main.append(make("h1", {}, "Listeners"), place);
+  await keepShown(place, "listeners", {}, { signal, seconds: 5 }, draw, (error) => note(`Listeners cannot be shown: ${error}`));
+}
+
+function draw({ partitions, failed, more }) {
+  if (partitions === null) return [note("To see listeners, run trio-extreme browse with --postgres or --sqlite.")];
+  if (partitions.length === 0) return [note("No listener has stored anything in this database.")];
+  return [
+    wideTable(["Listener", "State", "Replica", "Lag", "Stuck on", "Last error", "Dead letters"], partitions.map(describe)),
+    partitions.some(({ state }) => state === "unknown")
+      ? note("Unknown: no replica has lately reported that it runs this in run_listeners().") : null,
+    ...(failed.length === 0 ? [] : [
+      make("h2", {}, "Failed events"),
+      wideTable(["Listener", "Event", "Error"],
+        failed.map((entry) => [entry.listener, linkTo(entry), entry.is_gone ? "the event is gone" : entry.error])),
+    ]),
+    more > 0 ? note(`There are ${more.toLocaleString()} more; trio-extreme listeners has all.`) : null,
+  ];
+}
+
+function describe(view) {
+  const state = view.is_stalled ? `${view.state}, stalled` : view.state;
+  return [
+    view.partition === null ? view.listener : `${view.listener}, partition ${view.partition}`,
+    ["live", "catching up"].includes(state) ? state : make("em", {}, state),
+    view.replica ?? "–",
+    view.lag_seconds === null ? "–" : `${view.lag_seconds.toFixed(1)} s`,
+    view.stuck_on ? linkTo(view.stuck_on) : "–",
+    view.last_error ?? "–",
+    view.dead_letters > 0 ? make("em", {}, view.dead_letters.toLocaleString()) : "0",
+  ];
+}
+
+function linkTo({ stream, number }) {
+  return make("a", { href: address("event", { name: stream, number }) }, `${stream} #${number}`);
+}
+
+function wideTable(columns, rows) {
+  return make("div", { class: "wide" }, make("table", {},
+    make("thead", {}, make("tr", {}, ...columns.map((name) => make("th", { scope: "col" }, name)))),
+    make("tbody", {}, ...rows.map((cells) => make("tr", {}, ...cells.map((cell) => make("td", {}, cell)))))));
+}

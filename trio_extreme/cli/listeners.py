@@ -1,0 +1,155 @@
+"""`trio-extreme listeners`: show the listeners of all replicas, and list, retry and discard their dead letters."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+import click
+
+from trio_extreme.checkpoints.sql.store import open_session
+from trio_extreme.cli.shared.database import Database, database_options
+from trio_extreme.cli.shared.errors import CommandFailed
+from trio_extreme.cli.shared.input import confirm
+from trio_extreme.cli.shared.options import json_option
+from trio_extreme.cli.shared.output import (
+    can_ask,
+    clean,
+    counted,
+    notice,
+    quote,
+    report_change,
+    wants_json,
+    write_result,
+    write_text,
+)
+from trio_extreme.cli.shared.running import run
+from trio_extreme.listeners.dead_letters.entries import DeadLetterEntry, discard, entry_of, request_retry
+from trio_extreme.listeners.service.overview import STALE_AFTER, UNKNOWN, PartitionView, load_overview
+from trio_extreme.net.waits import waiting_for
+
+_EPILOG = """\
+\b
+  trio-extreme listeners --postgres postgresql://shop@db/shop
+  trio-extreme listeners --sqlite shop.db dead-letters balances
+  trio-extreme listeners --sqlite shop.db discard balances account-7/12
+
+Keys of a JSON line: listener, partition, state, replica, lag_seconds, is_stalled,
+stuck_on (stream and number), last_error, dead_letters. With dead-letters: listener,
+stream, number, id, checkpoint, added, error, is_gone. With retry and discard:
+listener, result, entries.
+"""
+
+
+@click.command(short_help="Show the listeners of all replicas, and their dead letters.", epilog=_EPILOG)
+@click.argument("action", type=click.Choice(["dead-letters", "retry", "discard"]), required=False, metavar="[ACTION")
+@click.argument("name", required=False, metavar="NAME")
+@click.argument("events", nargs=-1, metavar="[STREAM/NUMBER]...]")
+@click.option("--all", "is_all", is_flag=True, help="Discard all dead letters of the listener.")
+@click.option("--yes", is_flag=True, help="Discard without asking for confirmation.")
+@json_option
+@database_options
+def listeners(
+    *, database: Database | None, action: str | None, name: str | None, events: tuple[str, ...], is_all: bool, yes: bool
+) -> int:
+    """Print each listener and partition of a database: where it runs, its lag, its last error and its dead letters.
+
+    Only listeners in run_listeners() publish their status; that of any other is unknown. ACTION is dead-letters, retry
+    or discard, for the listener NAME. The first two apply to all its dead letters, unless you name some events.
+    """
+    if database is None:
+        raise click.UsageError("name the database of the read models, with --postgres or --sqlite.")
+    if (is_all or yes) and action != "discard":
+        raise click.UsageError("--all and --yes are for discard.")
+    if action is None:
+        return run(partial(_show, database))
+    if name is None:
+        raise click.UsageError(f"{action} needs the name of a listener.")
+    if action == "discard" and is_all == bool(events):
+        raise click.UsageError("discard needs either events, such as account-7/12, or --all.")
+    if action == "discard" and not (yes or can_ask()):
+        raise click.UsageError("discard cannot be undone, and there is no terminal to confirm it: add --yes.")
+    return run(partial(_act, database, action, name, events, yes=yes))
+
+
+async def _show(database: Database) -> None:
+    with waiting_for(f"the tables of {database.store}"):
+        views = (await load_overview(database.store)).partitions
+    if wants_json():
+        for view in views:
+            await write_result(view._asdict())
+    elif views:
+        columns = ["LISTENER", "PARTITION", "STATE", "REPLICA", "LAG", "STUCK ON", "LAST ERROR", "DEAD LETTERS"]
+        await _write_table([columns, *map(_cells_of, views)])
+    if not views:
+        notice("no listener has stored anything in this database")
+    if any(view.state == UNKNOWN for view in views):
+        notice(f"unknown: no replica has reported within {STALE_AFTER:g} s that it runs this in run_listeners()")
+    for name in dict.fromkeys(view.listener for view in views if view.dead_letters):
+        notice(f"see trio-extreme listeners {database.flag} dead-letters -- {quote(name)}")
+
+
+def _cells_of(view: PartitionView) -> list[object]:
+    state = f"{view.state}, stalled" if view.is_stalled else view.state
+    lag = None if view.lag_seconds is None else f"{view.lag_seconds:,.1f} s"
+    stuck = view.stuck_on and f"{view.stuck_on['stream']}/{view.stuck_on['number']}"
+    return [view.listener, view.partition, state, view.replica, lag, stuck, view.last_error, f"{view.dead_letters:,}"]
+
+
+async def _write_table(rows: Sequence[Sequence[object]]) -> None:
+    cells = [["-" if cell is None else clean(str(cell)) for cell in row] for row in rows]
+    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
+    await write_text(*("  ".join(map(str.ljust, row, widths)).rstrip() for row in cells))
+
+
+async def _act(database: Database, action: str, name: str, events: Sequence[str], *, yes: bool) -> None:
+    entries = await _find(database, name, events)
+    if action == "dead-letters":
+        await _list(name, entries)
+        return
+    if entries and action == "discard" and not yes:
+        await confirm(f"Never apply {counted(len(entries), 'event')} to the read model of {name}?")
+    with waiting_for(f"{database.store}, or the current transactions of listener {name!r}"):
+        async with open_session(database.store, name) as session:
+            if action == "discard":
+                count, result = await discard(session, entries), "discarded"
+            else:
+                await request_retry(session, entries if events else None)
+                count, result = len(entries), "retry requested"
+    keys = {"listener": name, "result": result, "entries": count}
+    await report_change(keys, f"{counted(count, 'dead letter')} of {name}: {result}")
+
+
+async def _find(database: Database, name: str, events: Sequence[str]) -> list[DeadLetterEntry]:
+    with waiting_for(f"the tables of {database.store}"):
+        overview = await load_overview(database.store)
+    if all(view.listener != name for view in overview.partitions):
+        raise CommandFailed(f"this database has no listener {name!r}", f"trio-extreme listeners {database.flag}")
+    entries, wanted = list(map(entry_of, overview.dead_letters.get(name, []))), set(events)
+    if missing := wanted - set(map(_event_of, entries)):
+        hint = f"trio-extreme listeners {database.flag} dead-letters -- {quote(name)}"
+        raise CommandFailed(f"{min(missing)} is no dead letter of {name!r}; nothing was changed", hint)
+    return [entry for entry in entries if not wanted or _event_of(entry) in wanted]
+
+
+async def _list(name: str, entries: Sequence[DeadLetterEntry]) -> None:
+    if wants_json():
+        for entry in entries:
+            keys = {"listener": name, "stream": entry.stream, "number": entry.number, "id": str(entry.id)}
+            keys |= {"checkpoint": str(entry.checkpoint), "added": entry.added.isoformat().replace("+00:00", "Z")}
+            await write_result(keys | {"error": entry.error, "is_gone": entry.is_gone})
+    elif entries:
+        rows = [[_event_of(entry), f"{entry.added:%Y-%m-%dT%H:%M:%SZ}", _cause_of(entry)] for entry in entries]
+        await _write_table([["EVENT", "ADDED", "ERROR"], *rows])
+    notice(counted(len(entries), "dead letter"))
+    if entries:
+        first = entries[0]
+        notice(f"the oldest event: trio-extreme read --from {first.number} --count 1 -- {quote(first.stream)}")
+
+
+def _event_of(entry: DeadLetterEntry) -> str:
+    return f"{entry.stream}/{entry.number}"
+
+
+def _cause_of(entry: DeadLetterEntry) -> str:
+    return "(the event is gone)" if entry.is_gone else entry.error or "(waits for an earlier one)"

@@ -1,0 +1,118 @@
+"""`run_listeners` for asyncio and blocking code. Each job of the block is a call from its own task or thread."""
+
+# ruff: noqa: SLF001 - the other half of `RunningListeners`, and of the faces
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager
+from contextvars import copy_context
+from functools import partial
+from typing import Any
+
+from trio_extreme.errors import InvalidArgument
+from trio_extreme.faces.cancel_scopes import CancelScope, current_scopes
+from trio_extreme.faces.classes import Classes
+from trio_extreme.faces.face import Face
+from trio_extreme.faces.home import Home
+from trio_extreme.faces.on_asyncio import AsyncioCall
+from trio_extreme.faces.on_threads import ThreadCall
+from trio_extreme.listeners.service.running import RunningListeners
+
+_Job = Callable[[], Awaitable[None]]
+
+
+def _bind(classes: Classes, listeners: Sequence[Any], grace: float) -> tuple[Home, RunningListeners, Face]:
+    kinds = tuple(classes[name] for name in ("Listener", "GroupListener", "FanoutListener"))
+    for listener in listeners:
+        if not isinstance(listener, kinds):
+            kind = f"{type(listener).__module__}.{type(listener).__name__}"
+            raise InvalidArgument(f"each of listeners must be a listener of {kinds[0].__module__}, not a {kind}")
+    running = RunningListeners([listener._bind()[1] for listener in listeners], grace)
+    home = listeners[0]._bind()[0]
+    return home, running, listeners[0]._face_of(home, running)
+
+
+@asynccontextmanager
+async def run_on_asyncio(classes: Classes, listeners: Sequence[Any], grace: float) -> AsyncIterator[Any]:
+    home, running, face = _bind(classes, listeners, grace)
+    loop, parent = asyncio.get_running_loop(), asyncio.current_task()
+    assert parent is not None
+    is_open, has_cancelled, error = True, False, None
+
+    def end_block() -> None:
+        nonlocal has_cancelled
+        has_cancelled = is_open and parent.cancel()
+
+    async def host(job: _Job) -> None:
+        try:
+            await AsyncioCall(home, job).wait()
+        except Exception as failure:  # noqa: BLE001 - the connection has not opened, or was closed
+            running._fail(failure)
+
+    running._on_failure = partial(loop.call_soon_threadsafe, end_block)
+    tasks = [loop.create_task(host(job), name="trio_extreme") for job in running._jobs()]
+    try:
+        await AsyncioCall(home, running._until_started).wait()
+        running._raise_error()
+        yield face
+    except BaseException as raised:  # noqa: ASYNC103, BLE001 - it is raised after the listeners have stopped
+        error = raised
+    is_open = False
+    home.thread.post(running._stop)
+    while not all(task.done() for task in tasks):
+        try:
+            await asyncio.wait(tasks)
+        except asyncio.CancelledError as cancellation:  # noqa: ASYNC103 - as above
+            error = cancellation
+    if has_cancelled:
+        parent.uncancel()
+    running._raise_error(error)
+    if error is not None:
+        raise error
+
+
+@contextmanager
+def run_on_threads(classes: Classes, listeners: Sequence[Any], grace: float) -> Iterator[Any]:
+    home, running, face = _bind(classes, listeners, grace)
+    scope, hosts, error = CancelScope(), [], None
+
+    def host(job: _Job, done: threading.Event) -> None:
+        # The scopes around the block end it, which must not cancel the listeners.
+        current_scopes.set(())
+        try:
+            ThreadCall.complete(ThreadCall(home, job).wait())
+        except BaseException as failure:  # noqa: BLE001 - as under asyncio; or a handler has called `sys.exit`
+            running._fail(failure)
+        finally:
+            done.set()
+
+    running._on_failure = scope.cancel
+    try:
+        for job in running._jobs():
+            done = threading.Event()
+            thread = threading.Thread(
+                target=copy_context().run, args=(host, job, done), name="trio_extreme", daemon=True
+            )
+            thread.start()
+            hosts.append((thread, done))
+        with scope:
+            ThreadCall.complete(ThreadCall(home, running._until_started).wait())
+            running._raise_error()
+            yield face
+    except BaseException as raised:  # noqa: BLE001 - it is raised after the listeners have stopped
+        error = raised
+    home.thread.post(running._stop)
+    for thread, done in hosts:
+        # Not only `join`, which takes the thread for ended if a signal handler raises in it.
+        while not done.is_set():
+            try:
+                done.wait()
+            except BaseException as interruption:  # noqa: BLE001 - as above
+                error = interruption
+        thread.join()
+    running._raise_error(error)
+    if error is not None:
+        raise error

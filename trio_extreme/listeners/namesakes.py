@@ -1,0 +1,45 @@
+"""Warns if two listeners of a process pass for replicas of each other, although their handlers differ."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from inspect import unwrap
+from typing import Any
+
+from trio_extreme.listeners.handlers import Handlers
+
+logger = logging.getLogger("trio_extreme.listeners")
+
+_running: dict[object, tuple[tuple[str, object], object]] = {}
+"""For each run, the name and the storage of its checkpoint, and the names of its functions."""
+
+
+@contextmanager
+def comparing_handlers(claim: tuple[str, object], handle: object) -> Iterator[None]:
+    """Note that a listener runs during the block. Handlers count as the same if their functions have the same names."""
+    run, names = object(), _names_of(handle)
+    if any(other == claim and others != names for other, others in list(_running.values())):
+        logger.warning(
+            "two listeners have the name %r and the same store, but different handlers. They count as replicas, so "
+            "each event reaches only one of them: give each a name= of its own",
+            claim[0],
+        )
+    _running[run] = claim, names
+    try:
+        yield
+    finally:
+        del _running[run]
+
+
+def _names_of(handle: Any) -> object:
+    handle = unwrap(handle)
+    if isinstance(handle, Handlers):
+        functions = [*handle._by_type.items(), ("", handle._otherwise)]  # noqa: SLF001 - no part of the interface
+        return {type_: _names_of(function) for type_, (function, _) in functions}
+    if isinstance(handle, partial):
+        return _names_of(handle.func)
+    named = handle if hasattr(handle, "__qualname__") else type(handle)
+    return getattr(named, "__module__", None), named.__qualname__

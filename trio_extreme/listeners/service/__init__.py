@@ -1,0 +1,1 @@
+"""The listeners of a service together: running and stopping them, and their status in all replicas."""

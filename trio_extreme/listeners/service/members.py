@@ -1,0 +1,134 @@
+"""One listener in the block of `run_listeners`: its task, its graceful stop, and its report."""
+
+# ruff: noqa: SLF001 - the listeners keep these members out of their interface
+
+from __future__ import annotations
+
+import logging
+from dataclasses import dataclass
+from typing import Any, TypeAlias, cast
+
+import trio
+
+from trio_extreme.listeners.fanout import FanoutListener
+from trio_extreme.listeners.group import GroupListener
+from trio_extreme.listeners.listener import Listener
+from trio_extreme.listeners.status import Activity, ListenerState
+from trio_extreme.net.nursery import open_plain_nursery
+from trio_extreme.net.reminders import PATIENCE
+
+logger = logging.getLogger("trio_extreme.listeners")
+
+AnyListener: TypeAlias = Listener | GroupListener | FanoutListener
+
+_CANCEL_TIME = 1.0
+"""Seconds after which a handler that is still running counts as one that cannot be cancelled."""
+
+_FAILING_TIME = 5.0
+"""Seconds after which a listener is stuck on an event that has failed. Any other event gets a minute."""
+
+_NOT_WORKING = (ListenerState.WAITING, ListenerState.PAUSED, ListenerState.PATCHING, ListenerState.STOPPED)
+
+
+@dataclass(slots=True)
+class _Sighting:
+    """An event at which a partition was seen, and what was known when it was first seen there."""
+
+    event: dict[str, Any]
+    checkpoint: object
+    last_error: Exception | None
+    since: float
+    has_failed: bool = False
+
+
+class Member:
+    """Runs one listener. It is that listener's `task_status`."""
+
+    def __init__(self, listener: AnyListener) -> None:
+        self.listener = listener
+        self.name = listener._name
+        self.has_started, self.has_ended = trio.Event(), trio.Event()
+        self._sightings: dict[int, _Sighting] = {}
+        # For each partition that is stuck, its event.
+        self._stuck: dict[int, dict[str, Any]] = {}
+
+    def started(self, _: None = None) -> None:
+        self.has_started.set()
+
+    async def run(self, stopping: trio.Event, grace: float) -> None:
+        """Run the listener until it ends, or has been stopped after `stopping`."""
+        scope = trio.CancelScope()
+        async with open_plain_nursery() as nursery:
+            nursery.start_soon(self._stop, stopping, grace, scope)
+            with scope:
+                await self.listener.run(task_status=cast("trio.TaskStatus[None]", self))
+            nursery.cancel_scope.cancel()
+
+    async def _stop(self, stopping: trio.Event, grace: float, scope: trio.CancelScope) -> None:
+        await stopping.wait()
+        with trio.move_on_after(grace) as waiting:  # noqa: ASYNC912 - before its start, it has nothing to finish
+            if self.has_started.is_set():
+                await self.listener._finish()
+        unfinished = self.listener._count_unfinished()
+        if waiting.cancelled_caught:
+            msg = "listener %r has not finished within %g s, and is cancelled; events that may be repeated: %d"
+            logger.warning(msg, self.name, grace, unfinished)
+        elif unfinished:
+            msg = "listener %r stops at an event that was being retried; events that may be repeated: %d"
+            logger.warning(msg, self.name, unfinished)
+        scope.cancel()
+        await trio.sleep(_CANCEL_TIME)
+        if self.listener._count_unfinished():
+            logger.warning("listener %r waits for its handler, which cannot be cancelled, to return", self.name)
+
+    def sample(self) -> None:
+        """Find out which partitions are stuck. Call it about once a second."""
+        now, sightings = trio.current_time(), {}
+        if isinstance(self.listener, Listener) and self.listener._snapshot().state not in _NOT_WORKING:
+            for number, activity in self.listener._runner.activities().items():
+                if (sighting := _sight(self._sightings.get(number), activity, now)) is not None:
+                    sightings[number] = sighting
+        self._sightings = sightings
+        self._stuck = {
+            number: each.event
+            for number, each in sightings.items()
+            if now - each.since >= (_FAILING_TIME if each.has_failed else PATIENCE)
+        }
+
+    def report(self) -> dict[str, Any]:
+        """Return the status as JSON values, without the texts of errors. Any thread may call it."""
+        status, stuck = self.listener._snapshot(), self._stuck
+        return {
+            "name": self.name,
+            "state": status.state.value,
+            "lag_seconds": status.lag_seconds,
+            "is_stalled": bool(stuck) or status.stalled_since is not None,
+            "stuck_on": next(iter(stuck.values()), None),
+            "last_error": _class_of(status.last_error),
+            "dead_letters": status.dead_letters,
+            "partitions": [
+                {
+                    "number": each.number,
+                    "state": each.state.value,
+                    "lag_seconds": each.lag_seconds,
+                    "stuck_on": stuck.get(each.number),
+                    "last_error": _class_of(each.last_error),
+                }
+                for each in status.partitions
+            ],
+        }
+
+
+def _sight(before: _Sighting | None, activity: Activity, now: float) -> _Sighting | None:
+    # While the database is lost, the listener has no event at hand, but it is still at the same one.
+    if before is None or before.checkpoint != activity.checkpoint:
+        if activity.oldest is None:
+            return None
+        event = {"stream": activity.oldest.stream, "number": activity.oldest.number}
+        before = _Sighting(event, activity.checkpoint, activity.last_error, now)
+    before.has_failed |= activity.is_retrying or activity.last_error is not before.last_error
+    return before
+
+
+def _class_of(error: Exception | None) -> str | None:
+    return None if error is None else type(error).__name__

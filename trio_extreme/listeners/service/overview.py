@@ -1,0 +1,102 @@
+"""One view of the listeners of all replicas, from the tables of their database. It changes nothing."""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable, Row
+from trio_extreme.checkpoints.sql.statuses import StatusTable
+from trio_extreme.checkpoints.sql.store import OBSERVER, SqlCheckpoints, open_session
+from trio_extreme.listeners.partitions.layouts import row_name, split_layout
+from trio_extreme.listeners.service.publishing import INTERVAL
+
+STALE_AFTER = 3 * INTERVAL
+
+UNKNOWN = "unknown"
+
+_WORKING = ("live", "catching up")
+_BY_RELEVANCE = (*_WORKING, "patching", "paused", "offline", "stopped")
+"""A replica that waits says nothing about the one that works."""
+
+
+class PartitionView(NamedTuple):
+    """One partition, or a listener without partitions."""
+
+    listener: str
+    #: None if the listener has a single one.
+    partition: int | None
+    #: A value of `ListenerState`, or UNKNOWN.
+    state: str = UNKNOWN
+    #: `host:pid`.
+    replica: str | None = None
+    lag_seconds: float | None = None
+    is_stalled: bool = False
+    #: The `stream` and `number` of an event.
+    stuck_on: dict[str, Any] | None = None
+    last_error: str | None = None
+    dead_letters: int = 0
+
+
+class Overview(NamedTuple):
+    """All listeners of a database."""
+
+    partitions: list[PartitionView]
+    dead_letters: dict[str, list[Row]]
+
+
+async def load_overview(store: SqlCheckpoints[Any]) -> Overview:
+    """Read the tables. Raises `CheckpointError` if the database cannot be used, or has no table of checkpoints."""
+    async with open_session(store, OBSERVER) as session:
+        texts = dict(await session.query(f"SELECT name, checkpoint FROM {session.table}"))  # noqa: S608 - our table
+        statuses = await StatusTable(session).read(STALE_AFTER)
+        letters = await DeadLetterTable(session).rows_of_all()
+    reports: dict[str, list[PartitionView]] = defaultdict(list)
+    for status in statuses:
+        # A later release may write another format.
+        with suppress(ValueError, LookupError, TypeError, RecursionError):
+            for view in list(_parse(json.loads(status))):
+                reports[view.listener].append(view)
+    partitions = {name: split_layout(text)[0].partitions for name, text in texts.items() if text}
+    further = {row_name(name, number) for name, count in partitions.items() for number in range(1, count)}
+    # `translate` keeps its markers among the checkpoints.
+    names = {name for name in partitions.keys() - further if not name.endswith(":moved")} | {*reports, *letters}
+    return Overview(
+        [
+            view
+            for name in sorted(names)
+            for view in _merge(name, partitions.get(name, 1), reports[name], letters.get(name, []))
+        ],
+        letters,
+    )
+
+
+def _parse(status: Any) -> Iterator[PartitionView]:
+    replica = f"{status['host']}:{status['pid']}"
+    for report in status["listeners"]:
+        parts = report["partitions"] or [report | {"number": 0}]
+        is_explained = any(part["stuck_on"] for part in parts)
+        for part in parts:
+            stuck, lag, error = part["stuck_on"], part["lag_seconds"], part["last_error"]
+            yield PartitionView(
+                str(report["name"]),
+                int(part["number"]),
+                str(part["state"]),
+                replica,
+                None if lag is None else float(lag),
+                bool(stuck or (report["is_stalled"] and not is_explained)),
+                stuck and {"stream": str(stuck["stream"]), "number": int(stuck["number"])},
+                error and str(error),
+            )
+
+
+def _merge(name: str, count: int, reports: Sequence[PartitionView], letters: Sequence[Row]) -> Iterator[PartitionView]:
+    for number in range(count):
+        known = [each for each in reports if each.partition == number and each.state in _BY_RELEVANCE]
+        view = min(known, key=lambda each: _BY_RELEVANCE.index(each.state), default=PartitionView(name, number))
+        own = [row for row in letters if row.key % count == number]
+        error = view.last_error or next((row.error for row in own if row.error), None)
+        yield view._replace(partition=None if count == 1 else number, last_error=error, dead_letters=len(own))

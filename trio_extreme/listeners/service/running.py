@@ -1,0 +1,202 @@
+"""`run_listeners`: one block runs the listeners of a service, and stops them gracefully.
+
+The work is divided into jobs, one for each listener and one for the status, which know nothing of the block. On Trio
+each job is a task. `aio` and `blocking` give each a call of its own, so that handlers run where the user's code does.
+"""
+
+# ruff: noqa: SLF001 - the listeners keep these members out of their interface, and so does `RunningListeners`
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
+from functools import partial
+from math import inf
+from typing import Any
+
+import trio
+
+from trio_extreme.errors import DropReason, InvalidArgument, SubscriptionDropped, refuse
+from trio_extreme.listeners.listener import Listener
+from trio_extreme.listeners.retry_logging import log_further_error
+from trio_extreme.listeners.service.members import AnyListener, Member
+from trio_extreme.listeners.service.publishing import watch_and_publish
+from trio_extreme.net.nursery import open_plain_nursery
+
+
+class RunningListeners:
+    """The value of `run_listeners`. Any thread may read its properties."""
+
+    def __init__(self, listeners: Sequence[AnyListener], grace: float) -> None:
+        _check(listeners)
+        if isinstance(grace, bool) or not isinstance(grace, int | float) or not 0 <= grace <= inf:
+            refuse("grace", "a number of seconds, 0 or more", grace)
+        self._members = [Member(listener) for listener in listeners]
+        self._conn, self._grace = listeners[0]._conn, grace
+        self._stopping = trio.Event()
+        #: The first error of a listener.
+        self._error: BaseException | None = None
+        #: Ends the block. Any thread may call it.
+        self._on_failure: Callable[[], object] = bool
+
+    def __repr__(self) -> str:
+        return f"<RunningListeners {', '.join(member.name for member in self._members)}>"
+
+    @property
+    def is_ready(self) -> bool:
+        """True while the server is connected and all listeners run.
+
+        Lag, dead letters and a lost database do not count: all replicas share them, and would leave service at once.
+        """
+        has_ended = self._stopping.is_set() or any(member.has_ended.is_set() for member in self._members)
+        return self._conn.is_connected and not has_ended
+
+    @property
+    def status(self) -> dict[str, Any]:
+        """JSON values for a health endpoint: `is_ready`, `is_connected`, and a list of the `listeners`.
+
+        Each has `name`, `state`, `lag_seconds`, `is_stalled`, `stuck_on` (the `stream` and `number` of an event, or
+        None), `last_error`, `dead_letters` and `partitions`. An error is only the name of its class, because its text
+        may quote an event.
+        """
+        listeners = [member.report() for member in self._members]
+        return {"is_ready": self.is_ready, "is_connected": self._conn.is_connected, "listeners": listeners}
+
+    async def settle(self) -> None:
+        """Wait until each `Listener` has handled all events, including those that the handlers have caused.
+
+        It is meant for tests, because it ends only when nothing more is written. As for `Listener.reached`, dead
+        letters count as handled. It does not wait for groups, nor for the server's projections to write their links.
+        """
+        listeners = [member.listener for member in self._members if isinstance(member.listener, Listener)]
+        handled = None
+        while (ends := [await each._source.find_end("settle()") for each in listeners]) != handled:
+            for listener, end in zip(listeners, ends, strict=True):
+                await listener.reached(end)
+            handled = ends
+        await trio.lowlevel.checkpoint()
+
+    async def wait(self) -> None:
+        """Wait until all listeners have ended, which is usually never: the body of a program that only listens."""
+        await trio.lowlevel.checkpoint()
+        await self._until_ended()
+        if self._error is not None:
+            raise SubscriptionDropped(f"a listener has failed with {type(self._error).__name__}", DropReason.LEFT)
+
+    # --- for the block
+
+    def _jobs(self) -> list[Callable[[], Awaitable[None]]]:
+        return [*(partial(self._run, member) for member in self._members), self._report]
+
+    async def _run(self, member: Member) -> None:
+        try:
+            await member.run(self._stopping, self._grace)
+        except Exception as error:  # noqa: BLE001 - the block raises it
+            self._fail(error, member.name)
+            self._stop()
+        finally:
+            member.has_ended.set()
+            # Nobody may go on waiting for its start.
+            member.has_started.set()
+
+    async def _report(self) -> None:
+        async def until_over() -> None:
+            await self._stopping.wait()
+            await self._until_ended()
+
+        await self._until_started()
+        if not self._stopping.is_set():
+            await watch_and_publish(self._members, until_over)
+
+    async def _until_started(self) -> None:  # noqa: ASYNC910 - there is at least one
+        for member in self._members:
+            await member.has_started.wait()
+
+    async def _until_ended(self) -> None:  # noqa: ASYNC910 - as above
+        for member in self._members:
+            await member.has_ended.wait()
+
+    def _stop(self) -> None:
+        self._stopping.set()
+
+    def _fail(self, error: BaseException, name: str = "") -> None:
+        if self._error is None:
+            self._error = error
+            self._on_failure()
+        elif name and isinstance(error, Exception):
+            log_further_error(f"listener {name!r}", error)
+
+    def _raise_error(self, of_block: BaseException | None = None) -> None:
+        """Raise the error of a listener, if there is one. The block's own is then probably its consequence."""
+        if self._error is not None and not isinstance(of_block, KeyboardInterrupt | SystemExit):
+            context = self._error.__context__
+            try:
+                raise self._error
+            finally:
+                if not isinstance(of_block, Exception):
+                    self._error.__context__ = context
+
+
+@asynccontextmanager
+async def run_listeners(*listeners: AnyListener, grace: float = 10.0) -> AsyncIterator[RunningListeners]:
+    """Run listeners of one connection during an `async with` block, and stop them gracefully at its end.
+
+    The block begins when all have started, which includes waiting for their database. The first error of a listener
+    cancels the block, and is raised from it. A listener that returns, as after STOP, does not end the block.
+
+    However the block ends, the listeners of this replica stop gracefully: they finish all events up to the last one
+    that has begun, store their checkpoints, send their acks, and release their locks. After `grace` seconds they are
+    cancelled, and a WARNING says how many events may be repeated.
+
+    Listeners with a store in PostgreSQL or SQLite publish their status there, for `trio-extreme listeners`. Raises
+    `InvalidArgument` if two listeners have the same name and store.
+    """
+    running = RunningListeners(listeners, grace)
+    async with open_plain_nursery() as nursery:
+        for job in running._jobs():
+            nursery.start_soon(_shielded, job)
+        error = None
+        try:
+            with trio.CancelScope() as scope:
+                running._on_failure = scope.cancel
+                await running._until_started()
+                running._raise_error()
+                yield running
+        except BaseException as raised:  # noqa: ASYNC103, BLE001 - it is raised after the listeners have stopped
+            error = raised
+        running._stop()
+        with trio.CancelScope(shield=True):
+            await running._until_ended()
+        running._raise_error(error)
+        if error is not None:
+            raise error
+
+
+async def _shielded(job: Callable[[], Awaitable[None]]) -> None:
+    with trio.CancelScope(shield=True):
+        await job()
+
+
+def _check(listeners: Sequence[object]) -> None:
+    if not listeners:
+        raise InvalidArgument("listeners: give at least one, as in run_listeners(balances, mailer)")
+    seen: list[AnyListener] = []
+    for listener in listeners:
+        if not isinstance(listener, AnyListener):
+            kind = f"{type(listener).__module__}.{type(listener).__name__}"
+            raise InvalidArgument(
+                f"each of listeners must be a Listener, GroupListener or FanoutListener, not a {kind}; for those of "
+                "aio or blocking, use the run_listeners of that module"
+            )
+        if seen and listener._conn._engine is not seen[0]._conn._engine:
+            raise InvalidArgument(f"listener {listener._name!r} has another connection; give it a block of its own")
+        if any(listener is other or _share_checkpoint(listener, other) for other in seen):
+            raise InvalidArgument(
+                f"two listeners have the name {listener._name!r} and the same store, so only one of them would get the "
+                "events; give each a name= of its own"
+            )
+        seen.append(listener)
+
+
+def _share_checkpoint(one: AnyListener, other: AnyListener) -> bool:
+    return isinstance(one, Listener) and isinstance(other, Listener) and one._claim == other._claim
