@@ -34,7 +34,7 @@ INTERNAL = re.compile(
     r"^(tests|benchmarks|examples)/|/(cli|browsing|faces|grpc)/|/copying/(?!copier)|/checkpoint_kit"
     r"|/engine/isolation|/net/names"
     r"|/listeners/(control|error_handling|\w*runner|lag|parking|reaching|visits|source|transactions|group|partitions/)"
-    r"|/checkpoints/(sql|drivers)/"
+    r"|/listeners/(dead_letters/|resets)|/checkpoints/(sql|drivers)/"
     r"|/aggregates/(appending|conflicts|loading|outages|turns)|/client/probing"
     r"|/admin/(?!admin\.)|/embedded/(projections/own/|web/projection_pages)|/engine/pipeline|/reading/errand"
 )

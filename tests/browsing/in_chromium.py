@@ -442,7 +442,7 @@ def test_listeners_link_to_their_failing_events(page, tmp_path, width):
             expect(page.locator("main")).to_contain_text("Listeners cannot be shown")
             with blocking.run_listeners(*made):
                 expect(cells(page, "rentals")).to_contain_text(
-                    ["live, stalled", f"{MARKUP} #0", "KeyError"], timeout=20_000
+                    ["catching up, stalled", f"{MARKUP} #0", "KeyError"], timeout=20_000
                 )
                 expect(cells(page, "balances")).to_contain_text(["live", "KeyError", "1", f"{MARKUP} #0", "KeyError"])
                 page.screenshot(path=tmp_path / "listeners.png")

@@ -88,6 +88,7 @@ def test_an_operator_finds_discards_and_retries_dead_letters(cli, shop):
             ("bike-2", 0, "KeyError"),
             ("bike-1", 1, None),
         ]
+        assert "3 dead letters: 2 failed, 1 waiting behind those" in listed.err
         assert "trio-extreme read --from 0 --count 1 -- bike-1" in listed.err
         act("discard balances bike-2/0 bike-3/0 --yes").assert_fails(1, "bike-3/0 is no dead letter")
         act("retry balance").assert_fails(1, "has no listener 'balance'")
@@ -129,7 +130,7 @@ def test_a_missing_stale_or_damaged_status_is_unknown(cli, shop):
             shop.model.query(f"INSERT INTO trio_extreme_replicas VALUES ({row})")  # noqa: S608 - ours
         result = cli("listeners", *shop.option)
         assert result.values("listener", "state", "replica", "lag_seconds") == [("rentals", "unknown", None, None)]
-        assert "no replica has reported within 30 s" in result.err
+        assert "or has not reported within 30 s" in result.err
     assert doctor(cli, shop) == (1, ["listener 'rentals' has no current status"])
 
 

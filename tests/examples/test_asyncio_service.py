@@ -185,10 +185,11 @@ def test_a_query_shows_a_command_and_sigterm_ends_both_workers_cleanly(service):
     assert service.balances() == {"ana": 0}
 
 
-def test_an_error_of_the_listener_is_logged_and_ends_its_worker(service, event_store_server):
+def test_a_bad_event_becomes_a_dead_letter_and_an_error_of_the_listener_ends_its_worker(service, event_store_server):
     with blocking.open_connection(event_store_server.settings) as conn:
         conn.append("account-ana", NewEvent.json("Frozen", {}))
-    service.server.until(lambda: len(service.workers()) > 2)
-    pattern = r"ERROR \[(\d+)\] \S+ the listener has failed.*?UnknownEventType"
-    worker = re.search(pattern, service.server.log, re.DOTALL)[1]
-    assert f"Finished server process [{worker}]" in service.server.log
+    service.server.until(lambda: "made a dead letter of" in service.server.log)
+    assert len(service.workers()) == 2
+    service.query("UPDATE trio_extreme_checkpoints SET checkpoint = 'nonsense'")
+    service.server.until(lambda: "Finished server process" in service.server.log)
+    assert re.search(r"CheckpointError: checkpoint 'balances' .* is damaged", service.server.log)

@@ -60,7 +60,7 @@ def test_the_stub_has_the_names_and_signatures_of_the_face(name):
         }
         for member, node in members.items():
             found = getattr(kind, member)
-            assert isinstance(found, property) == bool(node.decorator_list), (kind, member)
+            assert isinstance(found, property) == ("property" in map(ast.unparse, node.decorator_list)), (kind, member)
             if member == "__init__":
                 assert ["self", *inspect.signature(kind).parameters] == parameters_in(node), kind
             elif inspect.isfunction(found) and member not in BLOCKS_AND_LOOPS:

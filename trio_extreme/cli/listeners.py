@@ -84,7 +84,7 @@ async def _show(database: Database) -> None:
     if not views:
         notice("no listener has stored anything in this database")
     if any(view.state == UNKNOWN for view in views):
-        notice(f"unknown: no replica has reported within {STALE_AFTER:g} s that it runs this in run_listeners()")
+        notice(f"unknown: it is stopped, runs outside run_listeners(), or has not reported within {STALE_AFTER:g} s")
     for name in dict.fromkeys(view.listener for view in views if view.dead_letters):
         notice(f"see trio-extreme listeners {database.flag} dead-letters -- {quote(name)}")
 
@@ -141,7 +141,8 @@ async def _list(name: str, entries: Sequence[DeadLetterEntry]) -> None:
     elif entries:
         rows = [[_event_of(entry), f"{entry.added:%Y-%m-%dT%H:%M:%SZ}", _cause_of(entry)] for entry in entries]
         await _write_table([["EVENT", "ADDED", "ERROR"], *rows])
-    notice(counted(len(entries), "dead letter"))
+    failed = sum(entry.error is not None or entry.is_gone for entry in entries)
+    notice(f"{counted(len(entries), 'dead letter')}: {failed:,} failed, {len(entries) - failed:,} waiting behind those")
     if entries:
         first = entries[0]
         notice(f"the oldest event: trio-extreme read --from {first.number} --count 1 -- {quote(first.stream)}")

@@ -84,7 +84,7 @@ def run_on_threads(classes: Classes, listeners: Sequence[Any], grace: float) -> 
         current_scopes.set(())
         try:
             ThreadCall.complete(ThreadCall(home, job).wait())
-        except BaseException as failure:  # noqa: BLE001 - as under asyncio; or a handler has called `sys.exit`
+        except BaseException as failure:  # noqa: ASYNC103, BLE001 - as under asyncio, or from `sys.exit`
             running._fail(failure)
         finally:
             done.set()
@@ -102,7 +102,7 @@ def run_on_threads(classes: Classes, listeners: Sequence[Any], grace: float) -> 
             ThreadCall.complete(ThreadCall(home, running._until_started).wait())
             running._raise_error()
             yield face
-    except BaseException as raised:  # noqa: BLE001 - it is raised after the listeners have stopped
+    except BaseException as raised:  # noqa: ASYNC103, BLE001 - it is raised after the listeners have stopped
         error = raised
     home.thread.post(running._stop)
     for thread, done in hosts:
@@ -110,7 +110,7 @@ def run_on_threads(classes: Classes, listeners: Sequence[Any], grace: float) -> 
         while not done.is_set():
             try:
                 done.wait()
-            except BaseException as interruption:  # noqa: BLE001 - as above
+            except BaseException as interruption:  # noqa: ASYNC103, BLE001 - as above
                 error = interruption
         thread.join()
     running._raise_error(error)

@@ -31,7 +31,7 @@ from trio_extreme.listeners.dead_letters.queues import KeyQueues
 from trio_extreme.listeners.delivery import check_event_count
 from trio_extreme.listeners.handlers import Handler, check_handler, check_parameters
 from trio_extreme.listeners.namesakes import comparing_handlers
-from trio_extreme.listeners.on_error import DeadLetter, OnError, Park, last_resort
+from trio_extreme.listeners.on_error import FOR_READ_MODELS, DeadLetter, OnError, Park, last_resort
 from trio_extreme.listeners.partitions.layouts import DEFAULT_KEY, MAX_PARTITIONS, entity_of
 from trio_extreme.listeners.partitions.options import CONNECTIONS, Options, check_key, check_store
 from trio_extreme.listeners.partitions.runner import PartitionedRunner
@@ -383,7 +383,7 @@ def _caller() -> trio.lowlevel.Task:
 
 def _check_policy(on_error: OnError, store: Checkpoints) -> None:
     if not isinstance(on_error, OnError):
-        refuse("on_error", "Retry(…), DeadLetter(), Skip(), Park(…), Stop() or None", on_error)
+        refuse("on_error", "Retry(…), Skip(), Park(…), Stop() or None", on_error, FOR_READ_MODELS)
     if isinstance(last_resort(on_error), DeadLetter) and not can_keep_dead_letters(store):
         raise InvalidArgument(f"on_error: {NEEDS_STORE}; with this {type(store).__name__}, use Park(…)")
     if last_resort(on_error) == Park():

@@ -13,6 +13,8 @@ from trio_extreme.model.events import Event
 from trio_extreme.model.groups import NakAction
 from trio_extreme.model.values import check_integer
 
+FOR_READ_MODELS = "a read model can also have DeadLetter()"
+
 
 @dataclass(frozen=True, slots=True)
 class Skip:
@@ -70,7 +72,7 @@ class Retry:
             if cast("object", self.then) is policy:
                 object.__setattr__(self, "then", policy())
         if not isinstance(self.then, Skip | Stop | Park | DeadLetter | None):
-            refuse("then", "DeadLetter(), Skip(), Park(…), Stop() or None", self.then)
+            refuse("then", "Skip(), Park(…), Stop() or None", self.then, FOR_READ_MODELS)
         if not 0 <= self.backoff <= self.max_backoff:
             refuse("backoff", f"between 0 and max_backoff ({self.max_backoff!r} seconds)", self.backoff)
 

@@ -13,7 +13,7 @@ function draw({ partitions, failed, more }) {
   return [
     wideTable(["Listener", "State", "Replica", "Lag", "Stuck on", "Last error", "Dead letters"], partitions.map(describe)),
     partitions.some(({ state }) => state === "unknown")
-      ? note("Unknown: no replica has lately reported that it runs this in run_listeners().") : null,
+      ? note("Unknown: it is stopped, runs outside run_listeners(), or has not reported lately.") : null,
     ...(failed.length === 0 ? [] : [
       make("h2", {}, "Failed events"),
       wideTable(["Listener", "Event", "Error"],

@@ -17,6 +17,8 @@ from typing import Any
 import trio
 
 from trio_extreme.errors import DropReason, InvalidArgument, SubscriptionDropped, refuse
+from trio_extreme.listeners.fanout import FanoutListener
+from trio_extreme.listeners.group import GroupListener
 from trio_extreme.listeners.listener import Listener
 from trio_extreme.listeners.retry_logging import log_further_error
 from trio_extreme.listeners.service.members import AnyListener, Member
@@ -88,7 +90,7 @@ class RunningListeners:
     def _jobs(self) -> list[Callable[[], Awaitable[None]]]:
         return [*(partial(self._run, member) for member in self._members), self._report]
 
-    async def _run(self, member: Member) -> None:
+    async def _run(self, member: Member) -> None:  # noqa: ASYNC910 - the listener has run
         try:
             await member.run(self._stopping, self._grace)
         except Exception as error:  # noqa: BLE001 - the block raises it
@@ -138,7 +140,9 @@ class RunningListeners:
 
 
 @asynccontextmanager
-async def run_listeners(*listeners: AnyListener, grace: float = 10.0) -> AsyncIterator[RunningListeners]:
+async def run_listeners(
+    *listeners: Listener | GroupListener | FanoutListener, grace: float = 10.0
+) -> AsyncIterator[RunningListeners]:
     """Run listeners of one connection during an `async with` block, and stop them gracefully at its end.
 
     The block begins when all have started, which includes waiting for their database. The first error of a listener
