@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from trio_extreme import DeadLetter, Listener, NewEvent, SqliteCheckpoints, open_connection
+from trio_extreme import DeadLetter, Listener, NewEvent, SqliteCheckpoints, open_connection, run_listeners
 from trio_extreme.embedded import open_node
 
 if TYPE_CHECKING:
@@ -50,15 +50,10 @@ async def order(conn: Connection, *drinks: str) -> WriteResult:
 
 
 async def follow(url: str, path: Path) -> None:
-    """Keep the totals of a server until Ctrl-C or SIGTERM.
-
-    Either signal cancels the listener, which then stores its last checkpoint. The program ends without a traceback.
-    """
-    async with open_connection(url) as conn, trio.open_nursery() as nursery:
-        nursery.start_soon(listener(conn, path).run)
+    """Keep the totals of a server until Ctrl-C or SIGTERM. The listener then finishes its event."""
+    async with open_connection(url) as conn, run_listeners(listener(conn, path)):
         with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
-            async for _ in signals:
-                nursery.cancel_scope.cancel()
+            await anext(signals)
 
 
 async def main() -> None:
@@ -68,12 +63,9 @@ async def main() -> None:
         async with open_node() as node, open_connection(node.settings) as conn:
             for drinks in (["tea", "coffee", "tea"], ["water", "tea"]):
                 written = await order(conn, *drinks)
-                async with trio.open_nursery() as nursery:
-                    keeping = listener(conn, path)
-                    await nursery.start(keeping.run)
+                async with run_listeners(keeping := listener(conn, path)):
                     await keeping.reached(written)
                     print(f"up to order {keeping.status.place}: {totals(path)}")
-                    nursery.cancel_scope.cancel()
 
 
 if __name__ == "__main__":
