@@ -138,7 +138,8 @@ def test_two_commands_count_each_order_once_through_lost_connections_and_a_kill(
     ordered = Counter()
     others = "FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
     with django("count_sales") as first, django("count_sales") as second:
-        first.until(lambda: len(query(dsn, f"SELECT pid {others}")) == 2)
+        # Each has one for its listener, and one for its status.
+        first.until(lambda: len(query(dsn, f"SELECT pid {others}")) == 4)
         first.until(lambda: query(dsn, "SELECT to_regclass('trio_extreme_checkpoints')") != [(None,)])
         order_and_wait()
         query(dsn, f"SELECT pg_terminate_backend(pid, 10000) {others}")

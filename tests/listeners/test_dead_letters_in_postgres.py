@@ -95,6 +95,19 @@ async def test_the_key_of_the_partitions_is_that_of_the_queues(bank):
     assert bank.booked() == {"account-c": [0]}
 
 
+async def test_partitions_share_a_feed_although_each_loads_its_dead_letters(bank, monkeypatch):
+    async def load_slowly(self, session, partition, partitions):
+        await trio.sleep(0.1 * partition)
+        await load(self, session, partition, partitions)
+
+    load, keys = queues.KeyQueues.load, []
+    monkeypatch.setattr(queues.KeyQueues, "load", load_slowly)
+    await bank.write("a")
+    async with running(listener := bank.listener(partitions=4, key=lambda event: keys.append(event.number) or 0)):
+        await trio.sleep(1)
+        assert (bank.booked(), listener.status.dead_letters, keys) == (bank.written, 0, [0, 1, 2])
+
+
 async def test_entries_survive_changes_of_the_number_of_partitions(bank, dsn):
     bank.bad = {(f"account-{number}", 0) for number in MANY[::2]}
     for partitions in None, 5, 3, 1:

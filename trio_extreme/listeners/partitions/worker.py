@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from math import inf
 from typing import Any
@@ -91,7 +91,7 @@ class Worker:
         self.layout, self.number = row.layout, row.number
         self.stop_signal = StopSignal()
         self.progress = row.new_progress()
-        options, self._queues, self._is_retrying = row.options, None, False
+        options, self._queues, self._is_pinned = row.options, None, False
         if options.monitor.has_policy:
             self._queues = KeyQueues(options.monitor, options.source, self.progress, options.key_in(row.layout))
         self._delivery = options.make_delivery(self.progress, self.stop_signal, self._queues)
@@ -182,18 +182,15 @@ class Worker:
         await progress.load(None)
         if is_first and self.number == 0:
             progress.warn_of_other_filter()
-        with progress.waits.of(LOOKING):
-            await self._row.options.monitor.check(self._row.main)
-            if self._queues is not None:
-                await self._queues.load(self._row.main, self.number, self.layout.partitions)
-        self._is_offline = False
+        self._is_offline, self._working = False, trio.CancelScope()
         try:
-            with (
-                trio.CancelScope() as self._working,
-                self._feeds.open_queue(self.number, progress.checkpoint) as self._queue,
-            ):
-                await self._work(self._queue)
-                return
+            with self._feeds.open_queue(self.number, progress.checkpoint) as self._queue:
+                # Before the next query, so that the partitions which have loaded their rows together share a feed.
+                self._feeds.take(self._queue, 0)
+                await self._load_dead_letters()
+                with self._working:
+                    await self._work(self._queue)
+                    return
             raise CheckpointMoved.of(progress.name, self._row)
         finally:
             self._queue, self._events = None, ()
@@ -211,7 +208,8 @@ class Worker:
                 await self._passing.wait()
                 continue
             if self._queues is not None and trio.current_time() >= self._queues.due:
-                await self._retry(self._queues)
+                with self._pinning_row():
+                    await self._queues.work()
             if self._row.options.batch and 0 < queue.count < self._most:
                 await self._gather(queue)
             self._events = self._feeds.take(queue, self._most)
@@ -231,13 +229,20 @@ class Worker:
         # The next owner then has less to read.
         await pass_foreign_events([self], self._row.main, idle_time=0)
 
-    async def _retry(self, queues: KeyQueues) -> None:
-        # The row must not be moved meanwhile: the transactions expect its text.
-        self._is_retrying = True
+    async def _load_dead_letters(self) -> None:
+        with self._pinning_row(), self.progress.waits.of(LOOKING):
+            await self._row.options.monitor.check(self._row.main)
+            if self._queues is not None:
+                await self._queues.load(self._row.main, self.number, self.layout.partitions)
+
+    @contextmanager
+    def _pinning_row(self) -> Iterator[None]:
+        """Keep the replica from moving the row, because the transactions of dead letters expect its text."""
+        self._is_pinned = True
         try:
-            await queues.work()
+            yield
         finally:
-            self._is_retrying = False
+            self._is_pinned = False
 
     async def _gather(self, queue: Queue) -> None:
         """Wait a moment for a full batch. A page of stored events has only a few for each partition."""
@@ -248,7 +253,7 @@ class Worker:
     def _next_without_event(self, idle_time: float) -> Any:
         """Return the checkpoint to which it can move because no event before it is its own, or None."""
         queue, limit = self._queue, self._feeds.limit
-        if queue is None or queue.count or self._left() or self._passing is not None or self._is_retrying:
+        if queue is None or queue.count or self._left() or self._passing is not None or self._is_pinned:
             return None
         if self.progress.stored != self.progress.checkpoint or trio.current_time() < self._moved_at + idle_time:
             return None
