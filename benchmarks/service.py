@@ -146,7 +146,7 @@ def measure(models: int, seconds: float, commands: int = COMMANDS) -> str:
         replicas = [service.start_replica() for _ in range(2)]
         ask(replicas, "load 2")
         waits = [each for answer in ask(replicas, f"load {seconds}") for each in answer["seconds"]]
-        time.sleep(_SETTLING_TIME)
+        time.sleep(_SETTLING_TIME)  # Idle connections are closed meanwhile.
         idle = service.connections()
         processor = median(answer["processor"] for answer in ask(replicas, f"idle {seconds}")) / seconds
         assert not service.application.refusals

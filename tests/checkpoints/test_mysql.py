@@ -161,7 +161,7 @@ def test_a_silent_server_does_not_hold_up_cancelling(driver, start, shop, mariad
     replica.until_in(LIVE)
     mariadb.freeze()
     shop.append(1)
-    time.sleep(0.3)
+    time.sleep(0.3)  # Until its statement waits for the frozen server, which cannot report that.
     replica.stop()
     mariadb.thaw()
     assert replica.error is None
@@ -195,7 +195,7 @@ def test_a_slow_statement_is_no_silent_server(driver, start, shop, mariadb, capl
         other.begin()
         other.cursor().execute("SELECT * FROM trio_extreme_checkpoints FOR UPDATE")
         shop.append(1)
-        time.sleep(2.5)
+        time.sleep(2.5)  # Long enough for the watchdog to look at the waiting statement.
     replica.until_at(1)
     assert caplog.text == ""
 

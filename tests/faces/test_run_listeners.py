@@ -67,7 +67,7 @@ def test_in_blocking_code_all_kinds_run_side_by_side_and_no_thread_is_left(setti
     def handle(event):
         if event.number == 3:
             together.wait(PATIENCE)
-            time.sleep(0.1)
+            time.sleep(0.1)  # The block ends meanwhile.
             finished.append((tenant.get(), threading.current_thread()))
 
     together, finished, token = threading.Barrier(4), [], tenant.set("ana")
@@ -111,7 +111,7 @@ def test_under_asyncio_an_error_ends_the_block_and_a_timeout_is_graceful(setting
 @pytest.mark.parametrize("error", [KeyError, SystemExit])
 def test_in_blocking_code_an_error_ends_the_wait(settings, error):
     def fail(event):
-        time.sleep(0.1)
+        time.sleep(0.1)  # The block begins meanwhile.
         raise error
 
     with blocking.open_connection(settings) as conn:
@@ -125,7 +125,7 @@ def test_in_blocking_code_an_error_ends_the_wait(settings, error):
 def test_a_scope_around_the_block_does_not_cancel_the_calls_of_a_handler(settings):
     def handle(event):
         scope.cancel()
-        time.sleep(0.1)
+        time.sleep(0.1)  # The cancellation ends the block meanwhile.
         conn.append("mails", NewEvent("Sent"))
 
     store = MemoryCheckpoints()

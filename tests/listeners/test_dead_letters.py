@@ -95,6 +95,15 @@ async def test_later_events_of_a_key_wait_others_go_on_and_the_next_deploy_drain
     assert bank.booked() == bank.written
 
 
+async def test_a_batch_with_blocked_keys_finds_its_failed_event_at_once(bank, stopped):
+    bank.bad.add((B, 5))
+    await bank.write("ab")
+    async with running(listener := bank.listener(bank.handlers, batch=100)):
+        await bank.catch_up(listener)
+    # Once in the batch, and once alone.
+    assert [number for _, stream, number in bank.failures if stream == B] == [5, 5]
+
+
 async def test_a_key_is_retried_with_a_growing_delay_while_new_events_join_its_queue(bank):
     bank.bad = {(A, 0)}
     async with running(listener := bank.listener()):

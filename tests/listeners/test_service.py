@@ -14,7 +14,7 @@ def test_the_application_can_always_log_in_and_every_model_is_correct():
     def start_replica():
         replicas.append(service.start_replica())
         replicas[-1].send("load 1000")
-        time.sleep(4)
+        time.sleep(4)  # It takes its share of the partitions under load.
 
     replicas = []
     with open_service(20) as service:
@@ -22,7 +22,7 @@ def test_the_application_can_always_log_in_and_every_model_is_correct():
             start_replica()
         for _ in range(2):
             replicas.pop(0).kill()
-            time.sleep(2)
+            time.sleep(2)  # The other replica works alone meanwhile.
             start_replica()
         # A rolling deploy has a third replica before it ends one.
         for _ in range(2):

@@ -64,7 +64,7 @@ class MariaDb:
         while time.monotonic() < deadline:
             with suppress(Exception):
                 return self.query("SELECT 1", database=None)
-            time.sleep(0.05)
+            time.sleep(0.05)  # Only a login shows that the server is ready.
         raise AssertionError((self._folder / "log").read_text()[-2000:])
 
     def clear(self):

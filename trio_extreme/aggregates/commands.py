@@ -183,7 +183,7 @@ class Aggregates(Generic[S, E]):
             refuse("function", "a function that takes the state and returns events", type(function))
         return (await self._run(streams, partial(_call_for_one, function), command))[0]
 
-    # The result is always a list, but only a tuple can have a type for each item.
+    # The result is always a list, but only a tuple can have a type for each item. So the overloads overlap.
     @overload
     async def decide_with(  # type: ignore[overload-overlap]
         self,

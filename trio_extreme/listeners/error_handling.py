@@ -36,7 +36,7 @@ class GuardedHandler:
     _not_of_event: tuple[type[Exception], ...] = (UnusableHandler,)
     #: Whether parking waits while the server says that it is not the leader.
     _waits_for_leader = True
-    #: What the listener waits for while an event is handled.
+    #: The words with which the log describes the wait for a handler.
     _handling = HANDLER
 
     def __init__(

@@ -89,7 +89,7 @@ class PlainRunner(Runner):
         # It stops gracefully.
         self._is_finishing = False
         self._task: trio.lowlevel.Task | None = None
-        # What `reached` has found in the store, for the log.
+        # The last finding of `reached` in the store, for the log.
         self._finding = "its store has not answered"
 
     @property

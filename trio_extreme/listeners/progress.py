@@ -24,7 +24,7 @@ STORING = "its store to save checkpoint {}"
 class Progress:
     """A listener's checkpoint, which is stored every `events` events, or `seconds` after the first unstored one."""
 
-    #: What the listener waits for while an event is handled.
+    #: The words with which the log describes the wait for a handler.
     handling = HANDLER
 
     def __init__(

@@ -93,7 +93,7 @@ class ListenerStatus:
 
 
 class Activity(NamedTuple):
-    """What a partition, or a listener without partitions, is doing."""
+    """The current work of a partition, or of a listener without partitions."""
 
     checkpoint: int | Position | None
     #: The first event that it has received and not handled.

@@ -53,7 +53,7 @@ class Database(ABC):
 
     #: The kind of database, as SQLAlchemy and Django name it.
     dialect = "postgresql"
-    #: Where users correct the address.
+    #: The setting that has the address, as errors name it.
     source_of_address = "the dsn"
     #: Whether a framework logs in. It sends statements too, and its driver's time limit is not the store's to set.
     has_framework = False

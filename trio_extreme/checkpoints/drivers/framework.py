@@ -132,7 +132,7 @@ class FrameworkTransaction(Access):
         self.connection = session.connection
         #: Whether the current code runs where the caller is.
         self.is_visited = False
-        #: What each call of a handler has left for after the commit.
+        #: The functions that each call of a handler has left for after the commit.
         self.hooks: list[Hook] = []
         self._lender = session
 

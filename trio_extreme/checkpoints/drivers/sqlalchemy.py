@@ -228,7 +228,7 @@ class Connection(FrameworkConnection):
             return
         # SQLAlchemy keeps the prepared statements of asyncpg until it has sent something that it takes for DDL.
         with self._connection.begin():
-            self._connection.execute(sqlalchemy.DDL("SELECT 1"))  # type: ignore[no-untyped-call]
+            self._connection.execute(sqlalchemy.DDL("SELECT 1"))  # type: ignore[no-untyped-call]  # DDL has no annotations
 
     def _is_in_transaction(self) -> bool:
         return self._transaction is not None
@@ -266,7 +266,7 @@ class _GuardedConnection(sqlalchemy.Connection):
     """Keeps handlers from ending the store's transaction. Event listeners would make each statement much slower."""
 
     is_lent = False
-    #: How many it has run.
+    #: The number of statements that it has run.
     statements = 0
 
     def begin(self) -> sqlalchemy.RootTransaction:

@@ -1,1 +1,1 @@
-"""What the stores in SQL databases share: transactions, statements, and the classification of errors."""
+"""The common parts of the stores in SQL databases: transactions, statements, and the classification of errors."""

@@ -98,7 +98,7 @@ class RunningListeners:
             self._stop()
         finally:
             member.has_ended.set()
-            # Nobody may go on waiting for its start.
+            # If it has failed before its start, the block must not wait for that.
             member.has_started.set()
 
     async def _report(self) -> None:

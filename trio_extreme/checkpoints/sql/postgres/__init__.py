@@ -1,1 +1,1 @@
-"""What only PostgreSQL has: advisory locks, heartbeats, schemas, and protection during a restore."""
+"""The parts for PostgreSQL alone: advisory locks, heartbeats, schemas, and protection during a restore."""
