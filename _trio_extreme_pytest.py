@@ -1,4 +1,4 @@
-"""The pytest fixtures `event_store`, `event_store_connection` and `event_store_server` (docs/testing.md).
+"""The pytest fixtures `event_store`, `event_store_connection` and `event_store_server` (docs/guides/testing.md).
 
 pytest loads this module in every run. It is not part of the package, because importing a module of the package imports
 all of it: tests that use no node would wait for Trio and protobuf.

@@ -189,7 +189,7 @@ def typing_compat(session: nox.Session) -> None:
 
 @nox.session(python=LOWEST_PYTHON)
 def generate(session: nox.Session) -> None:
-    """Write the message definitions, the stubs of `aio` and `blocking`, and docs/reference.md."""
+    """Write the message definitions, the stubs of `aio` and `blocking`, and docs/reference/api.md."""
     session.install("-e", ".[test]", "-r", FRAMEWORKS, "grpcio-tools")
     session.run("python", "proto/generate.py")
     session.run("python", "-m", "tests.faces.stubs")
@@ -233,7 +233,7 @@ def compare(session: nox.Session) -> None:
 
 @nox.session(python=LOWEST_PYTHON)
 def figures(session: nox.Session) -> None:
-    """Measure everything in docs/benchmarks.md again, and write the results there. The machine should be idle."""
+    """Measure everything again, and update docs/reference/benchmarks.md. The machine should be idle."""
     session.install("-e", ".[test]", "-r", FRAMEWORKS)
     install_peers(session)
     session.run("python", "-m", "benchmarks.publish", *session.posargs)

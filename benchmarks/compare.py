@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 ROOT = Path(__file__).parents[1]
 PEERS = ROOT / "build" / "peers"
-FIGURES = ROOT / "docs" / "benchmarks"
+FIGURES = ROOT / "docs/reference/benchmarks"
 _HERE = Path(__file__).parent / "sides"
 _PHOTON = PEERS / "photon" / "bin" / "python"
 _NODE_MODULES = PEERS / "node" / "node_modules"

@@ -1,4 +1,4 @@
-"""`python -m benchmarks.publish`: runs the benchmarks that docs/benchmarks.md names, and writes their output there.
+"""`python -m benchmarks.publish`: writes the output of the benchmarks into docs/reference/benchmarks.md.
 
 The page marks the place of each output with two comments, the first of which has the command.
 """
@@ -15,7 +15,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
-PAGE = ROOT / "docs" / "benchmarks.md"
+PAGE = ROOT / "docs/reference/benchmarks.md"
 _END = "<!-- end of output -->\n"
 _OUTPUT = re.compile(rf"(<!-- output of: python -m ([^\n]+) -->\n).*?{_END}", re.DOTALL)
 

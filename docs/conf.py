@@ -25,7 +25,7 @@ suppress_warnings = ["myst.xref_missing", "misc.highlighting_failure"]
 def add_sidebar(_app: Sphinx, page: str, source: list[str]) -> None:
     """List the pages in the sidebar, in the order in which the index links to them."""
     if page == "index":
-        pages = dict.fromkeys(re.findall(r"\]\(([\w-]+)\.md\)", source[0]))
+        pages = dict.fromkeys(re.findall(r"\]\(([\w/-]+)\.md\)", source[0]))
         source[0] += "\n```{toctree}\n:hidden:\n" + "\n".join(pages) + "\n```\n"
 
 

@@ -1,7 +1,7 @@
 """The library for asyncio. Its classes have the methods of their namesakes in `trio_extreme`.
 
 Events, settings, stores and errors are the same as on Trio: import them from `trio_extreme`. `aio.pyi` shows what this
-module has, and `docs/asyncio.md` how to use it.
+module has, and `docs/guides/asyncio.md` how to use it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The library for blocking code. Its classes have the methods of their namesakes in `trio_extreme`, without `await`.
 
 Events, settings, stores and errors are the same as on Trio: import them from `trio_extreme`. `blocking.pyi` shows what
-this module has, and `docs/blocking.md` how to use it.
+this module has, and `docs/guides/blocking.md` how to use it.
 """
 
 from __future__ import annotations

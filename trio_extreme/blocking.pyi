@@ -5,7 +5,7 @@
 """The library for blocking code. Its classes have the methods of their namesakes in `trio_extreme`, without `await`.
 
 Events, settings, stores and errors are the same as on Trio: import them from `trio_extreme`. `blocking.pyi` shows what
-this module has, and `docs/blocking.md` how to use it.
+this module has, and `docs/guides/blocking.md` how to use it.
 """
 
 from abc import ABC, abstractmethod
@@ -118,13 +118,13 @@ class Connection:
 
         If no answer comes, the events are sent again with the same ids, if necessary after checking whether the stream
         already has them. If that does not settle it, this raises `OutcomeUnknown`. With an event number as `expected`
-        they are never written twice; without one, only in the three rare cases of docs/sending-twice.md.
+        they are never written twice; without one, only in the three rare cases of docs/reference/retries.md.
 
         If you cancel it, the events may have been written. To retry safely, append the same `NewEvent` objects with the
         same event number as `expected`. NO_STREAM is as safe unless the stream is deleted in between; ANY is not.
 
         Without events, it checks `expected`, and recreates a soft-deleted stream. With ANY and NO_STREAM that can take
-        several requests (docs/sending-twice.md).
+        several requests (docs/reference/retries.md).
         """
 
     def append_many(self, appends: Iterable[NewAppend], *, require_master: bool | None=None, credentials: Credentials | None=None) -> list[WriteResult]:
@@ -913,8 +913,8 @@ class Listener:
     **at least once**: its checkpoint is stored after the handler has returned, so if the process dies between the two,
     the event is handled again. With a transactional store, such as `SqliteCheckpoints` and `PostgresCheckpoints`, it
     counts exactly once: the handler is `handle(event, db)`, and what it does with `db` is committed together with the
-    checkpoint. `docs/listeners.md`, `docs/stores.md` and `docs/replicas.md` have examples. A service
-    runs its listeners with `run_listeners`, which stops them gracefully.
+    checkpoint. `docs/guides/listeners.md`, `docs/guides/read-models.md` and `docs/operations/replicas.md` have
+    examples. A service runs its listeners with `run_listeners`, which stops them gracefully.
 
     - `stream`: a stream, which may consist of links (`$ce-…`), or ALL, from which `filter` can choose
     - `handle`: a function, or `Handlers` with one for each event type. Returning STOP ends the listener

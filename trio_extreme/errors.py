@@ -78,7 +78,7 @@ class OutcomeUnknown(TemporaryError):
 
     `event_ids` has the ids of the events that it would have written. It is safe to append them again with the same ids
     (the same `NewEvent` objects) if the expected version is a number, or NO_STREAM and nobody deletes the stream in
-    between. With ANY, first look whether they are there. docs/sending-twice.md has the details.
+    between. With ANY, first look whether they are there. docs/reference/retries.md has the details.
     """
 
     def __init__(self, message: str, event_ids: Sequence[UUID] = ()) -> None:

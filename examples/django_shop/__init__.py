@@ -1,6 +1,6 @@
 """A Django application that stores orders as events, and counts them in a table.
 
-Set TRIO_EXTREME_URL as in docs/blocking.md, and then:
+Set TRIO_EXTREME_URL as in docs/guides/blocking.md, and then:
 
     pip install -e '.[grpc]' django gunicorn
     export DJANGO_SETTINGS_MODULE=examples.django_shop.settings

@@ -1,4 +1,4 @@
-"""A ticket shop on asyncio, which docs/workflows.md explains.
+"""A ticket shop on asyncio, which docs/guides/workflows.md explains.
 
 Set TRIO_EXTREME_URL to a server from 26.0.3, such as `trio-extreme serve --as 26.1`, and then:
 

@@ -12,7 +12,7 @@ from benchmarks import publish, report
 from benchmarks.works import DOCUMENTED, SIDES, SIZES, WORKS
 
 ROOT = Path(__file__).parents[2]
-COMMITTED = ROOT / "docs" / "benchmarks"
+COMMITTED = ROOT / "docs/reference/benchmarks"
 
 
 def run(work, side, seconds, **more):

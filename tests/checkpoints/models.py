@@ -9,6 +9,7 @@ from pathlib import Path
 import trio
 from sqlalchemy import NullPool, create_engine, text
 
+from tests.documents.pages import read_page
 from tests.support.postgres import query
 from trio_extreme import PostgresCheckpoints, SqliteCheckpoints
 from trio_extreme.checkpoints import run_blocking
@@ -21,7 +22,7 @@ TIMEOUT = 60
 
 def blocks_of(page, language):
     """Return the code blocks of a page of the manual."""
-    return re.findall(rf"```{language}\n(.*?)```", (ROOT / "docs" / f"{page}.md").read_text("utf-8"), re.DOTALL)
+    return re.findall(rf"```{language}\n(.*?)```", read_page(page), re.DOTALL)
 
 
 @cache

@@ -1,4 +1,4 @@
-"""The shell examples of README.md and docs/command-line.md, run in their order."""
+"""The shell examples of README.md and docs/operations/command-line.md, run in their order."""
 
 import re
 import shlex
@@ -23,7 +23,7 @@ def commands_of(page):
             yield words
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/command-line.md"])
+@pytest.mark.parametrize("page", ["README.md", "docs/operations/command-line.md"])
 def test_the_commands_of_a_page_work(admin, server, page, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     admin("append orders OrderPlaced")

@@ -235,7 +235,7 @@ def _frame_length(stream, data):
 
 
 async def test_the_largest_event_is_written_and_read(conn):
-    """The limit counts data, metadata and twice the type: docs/protocol.md, 3.1."""
+    """The limit counts data, metadata and twice the type: docs/internals/protocol.md, 3.1."""
     largest = NewEvent("t", bytes(MAX_EVENT_SIZE - 2))
     await conn.append("s", largest)
     assert len((await conn.read_event("s", END)).data) == MAX_EVENT_SIZE - 2

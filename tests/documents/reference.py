@@ -1,4 +1,4 @@
-"""Writes docs/reference.md from `__all__` and the docstrings: `python -m tests.documents.reference`."""
+"""Writes docs/reference/api.md from `__all__` and the docstrings: `python -m tests.documents.reference`."""
 
 import ast
 import dataclasses
@@ -18,7 +18,7 @@ from tests.documents.definitions import (
 )
 from tests.interface.record import HIDDEN, NOT_CALLED, OF_NODES
 
-PAGE = ROOT / "docs" / "reference.md"
+PAGE = ROOT / "docs/reference/api.md"
 PACKAGE = "trio_extreme"
 
 FIRST = [
@@ -38,7 +38,7 @@ TOPICS = {
     "Commands": ("aggregates",),
     "Listeners": ("listeners", "checkpoints"),
     "Administration": ("admin",),
-    "Moving to another server": ("copying",),
+    "Migration to another server": ("copying",),
     "Errors": ("errors",),
     "Other names": ("",),
 }
@@ -46,18 +46,21 @@ TOPICS = {
 
 MODULES = {
     "embedded": "The [embedded node](embedded.md).",
-    "testing": "[Helpers for tests](testing.md). The pytest fixtures need no import.",
-    "checkpoints": "For [checkpoint stores of your own](own-stores.md).",
-    "checkpoints.sqlalchemy": "For [read models through SQLAlchemy](stores.md).",
-    "checkpoints.django": "For [read models through Django](stores.md).",
-    "copying": "For [moving to another server](moving.md).",
-    "telemetry": "[OpenTelemetry](observability.md#opentelemetry), with the extra `otel`.",
+    "testing": "[Helpers for tests](../guides/testing.md). The pytest fixtures need no import.",
+    "checkpoints": "For [checkpoint stores of your own](../guides/own-stores.md).",
+    "checkpoints.sqlalchemy": "For [read models through SQLAlchemy](../guides/read-models.md).",
+    "checkpoints.django": "For [read models through Django](../guides/read-models.md).",
+    "copying": "For [migrating to another server](../operations/migration.md).",
+    "telemetry": "[OpenTelemetry](../operations/observability.md#opentelemetry), with the extra `otel`.",
 }
 """The other public modules, each with its introduction."""
 
 FACES = {
-    "aio": ("[For asyncio](asyncio.md).", []),
-    "blocking": ("[For blocking code](blocking.md), without `await`.", ["CancelScope", "move_on_after", "fail_after"]),
+    "aio": ("[For asyncio](../guides/asyncio.md).", []),
+    "blocking": (
+        "[For blocking code](../guides/blocking.md), without `await`.",
+        ["CancelScope", "move_on_after", "fail_after"],
+    ),
 }
 """The modules that repeat the library's classes, each with its introduction and the names that only it has."""
 
@@ -99,8 +102,9 @@ NoStream
 ```
 
 Fields are keyword arguments; those that servers require are filled in. `command=Command.…` is needed where a message
-serves several commands. [proto/messages.proto](../proto/messages.proto) has the types of the fields, and [the
-protocol](protocol.md#21-commands) says which commands `execute` sends. `Command` and `OperationResult` are enums.
+serves several commands. [proto/messages.proto](../../proto/messages.proto) has the types of the fields, and [the
+protocol](../internals/protocol.md#21-commands) says which commands `execute` sends. `Command` and
+`OperationResult` are enums.
 """
 
 
@@ -295,7 +299,7 @@ def double_quoted(text):
 
 def prose(doc):
     """Return a docstring as Markdown, with links for the pages that it names."""
-    return re.sub(r"`?\bdocs/([\w-]+\.md)`?", r"[\1](\1)", doc)
+    return re.sub(r"`?\bdocs/([\w/-]+\.md)`?", r"[\1](../\1)", doc)
 
 
 def cell(text):

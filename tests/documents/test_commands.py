@@ -1,4 +1,4 @@
-"""The table of commands in docs/protocol.md says what each call of `Connection` sends."""
+"""The table of commands in docs/internals/protocol.md says what each call of `Connection` sends."""
 
 import inspect
 import re
@@ -37,7 +37,7 @@ from trio_extreme.wire.commands import MESSAGES, Command
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
-PAGE = Path(__file__).parents[2] / "docs" / "protocol.md"
+PAGE = Path(__file__).parents[2] / "docs/internals/protocol.md"
 
 
 # --- the table

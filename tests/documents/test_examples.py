@@ -16,7 +16,6 @@ import subprocess
 import sys
 from contextlib import asynccontextmanager
 from functools import partial
-from pathlib import Path
 
 import pytest
 import trio
@@ -24,6 +23,7 @@ from trio.testing import MockClock
 
 import trio_extreme
 import trio_extreme.embedded
+from tests.documents.pages import PAGES, ROOT
 from tests.support.listening import listen, running
 from tests.support.postgres import dsn, postgres, query
 from trio_extreme import ALL, Filter, NewEvent, PostgresCheckpoints, open_connection
@@ -34,10 +34,8 @@ __all__ = ["dsn", "postgres"]
 
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).parents[2]
-PAGES = [*ROOT.glob("*.md"), *sorted((ROOT / "docs").glob("*.md"))]
 BLOCK = re.compile(r"^```(python|text|toml)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
-TEMPLATE = BLOCK.search((ROOT / "docs" / "index.md").read_text("utf-8"))[2]
+TEMPLATE = BLOCK.search((ROOT / "docs/index.md").read_text("utf-8"))[2]
 PLACEHOLDER = "await conn.ping()  # the example goes here"
 MINUTE = 60
 
@@ -173,14 +171,14 @@ def with_postgres(page):
 
 def test_each_program_with_postgres_has_a_test_below():
     assert {page.stem: len(with_postgres(page)) for page in PAGES if with_postgres(page)} == {
-        "stores": 2,
+        "read-models": 2,
         "replicas": 1,
     }
 
 
 @pytest.mark.postgres
 async def test_two_replicas_in_postgres_print_the_output_that_their_page_shows(dsn):
-    page = ROOT / "docs" / "stores.md"
+    page = ROOT / "docs/guides/read-models.md"
     program, first = with_postgres(page)
     (second,) = re.findall(r"it prints `(.+?)`", page.read_text("utf-8"))
     async with open_node(version="22.10") as node, trio.open_nursery() as nursery:
@@ -200,7 +198,7 @@ async def test_two_replicas_in_postgres_print_the_output_that_their_page_shows(d
 
 @pytest.mark.postgres
 async def test_a_read_model_is_replaced_by_the_recipe_while_events_are_written(dsn):
-    page = ROOT / "docs" / "replicas.md"
+    page = ROOT / "docs/operations/replicas.md"
     (program,), (clean_up,) = with_postgres(page), re.findall(r"```sql\n(.*?)```", page.read_text("utf-8"), re.DOTALL)
     version_2 = {}
     exec(program.replace("trio.run(main)", ""), version_2)  # noqa: S102 - our own guide

@@ -7,13 +7,13 @@ file in examples/.
 import builtins
 import re
 import symtable
-from pathlib import Path
 from textwrap import dedent, indent
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
-PAGES = [page for page in [*ROOT.glob("*.md"), *sorted((ROOT / "docs").glob("*.md"))] if page.stem != "reference"]
+from tests.documents.pages import PAGES, ROOT
+
+WITH_EXAMPLES = [page for page in PAGES if page.stem != "api"]
 """The blocks of the reference are signatures."""
 BLOCK = re.compile(r"^ *```(python|py)\n(.*?)^ *```$", re.DOTALL | re.MULTILINE)
 GIVEN = {"conn", "node", *vars(builtins)}
@@ -50,7 +50,7 @@ def missing_names(text):
     return missing
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+@pytest.mark.parametrize("page", WITH_EXAMPLES, ids=lambda page: page.stem)
 def test_the_examples_of_a_page_have_all_their_imports(page):
     assert missing_names(page.read_text("utf-8")) == set()
 

@@ -8,23 +8,19 @@ from pathlib import Path
 import pytest
 
 import trio_extreme
+from tests.documents.pages import MANUAL, PAGES, ROOT, read_page
 from trio_extreme import Acl, PersistentSettings, Settings, StreamMetadata, TrioExtremeError
 from trio_extreme.embedded import open_node
 from trio_extreme.embedded.versions import ALL_VERSIONS
-
-ROOT = Path(__file__).parents[2]
 
 
 def names_on(page):
     return set(re.findall(r"`(\w+)", read_page(page)))
 
 
-def read_page(name):
-    return (ROOT / f"docs/{name}.md").read_text("utf-8")
-
-
 @pytest.mark.parametrize(
-    ("page", "kind"), [("settings", Settings), ("persistent", PersistentSettings), ("metadata", StreamMetadata)]
+    ("page", "kind"),
+    [("settings", Settings), ("persistent-subscriptions", PersistentSettings), ("metadata", StreamMetadata)],
 )
 def test_every_setting_is_explained(page, kind):
     assert {field.name for field in fields(kind)} - {"version"} <= names_on(page)
@@ -69,7 +65,7 @@ def test_ci_finds_the_test_command_in_the_readme():
     assert command.endswith("-m pytest -n 2")
 
 
-@pytest.mark.parametrize("page", [*ROOT.glob("*.md"), *(ROOT / "docs").glob("*.md")], ids=lambda page: page.stem)
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_link_targets_exist(page):
     for target, _, anchor in re.findall(r"\]\((?!https?:)([^)#]*)(#?)([^)]*)\)", page.read_text("utf-8")):
         linked = page.parent / target if target else page
@@ -82,18 +78,28 @@ def anchors_of(page):
     return {re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-") for title in titles}
 
 
-@pytest.mark.parametrize("page", ["CONTRIBUTING.md", "docs/architecture.md", "docs/versions.md", "docs/benchmarks.md"])
+@pytest.mark.parametrize(
+    "page",
+    ["CONTRIBUTING.md", "docs/internals/architecture.md", "docs/reference/versions.md", "docs/reference/benchmarks.md"],
+)
 def test_named_files_exist(page):
     for name in re.findall(r"`((?:\w+/)+[\w.]*)`", (ROOT / page).read_text("utf-8")):
         assert (ROOT / name).exists() or (ROOT / "trio_extreme" / name).exists(), name
 
 
-@pytest.mark.parametrize("page", [*ROOT.glob("*.md"), *(ROOT / "docs").glob("*.md")], ids=lambda page: page.stem)
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_a_page_is_plain_markdown(page):
     """A git host shows Sphinx's directives and roles as they are written."""
     assert re.findall(r"^```\{.*|(?:^|\s)\{\w+\}`\w", page.read_text("utf-8"), re.MULTILINE) == []
 
 
 def test_the_index_links_to_every_page():
-    linked = set(re.findall(r"\]\(([\w-]+)\.md\)", read_page("index")))
-    assert linked == {page.stem for page in (ROOT / "docs").glob("*.md")} - {"index"}
+    linked = set(re.findall(r"\]\(([\w/-]+\.md)\)", read_page("index")))
+    assert linked == {page.relative_to(ROOT / "docs").as_posix() for page in MANUAL} - {"index.md"}
+
+
+def test_the_pages_that_the_sources_name_exist():
+    files = [*(ROOT / "trio_extreme").rglob("*.py"), *(ROOT / "examples").rglob("*.py"), *PAGES]
+    named = {name for file in files for name in re.findall(r"(?<![\w/])docs/[\w/-]+\.md", file.read_text("utf-8"))}
+    assert len(named) > 10
+    assert {name for name in named if not (ROOT / name).exists()} == set()

@@ -10,7 +10,7 @@ from trio_extreme.embedded import User, open_node
 
 
 async def test_an_unanswered_scavenge_ends_after_attempt_timeout(autojump_clock):
-    """docs/admin.md."""
+    """docs/operations/admin.md."""
     async with (
         open_node(port=None, version="23.10", users={"jane": User("secret")}) as node,
         open_connection(node.settings.replace(attempt_timeout=4), connect=node.connect) as conn,
@@ -22,7 +22,7 @@ async def test_an_unanswered_scavenge_ends_after_attempt_timeout(autojump_clock)
 
 
 async def test_a_scavenge_is_answered_over_grpc(autojump_clock):
-    """docs/admin.md."""
+    """docs/operations/admin.md."""
     async with (
         open_node(port=None, version="26.1") as node,
         open_connection(node.settings, connect=node.connect) as conn,
@@ -31,7 +31,7 @@ async def test_a_scavenge_is_answered_over_grpc(autojump_clock):
 
 
 async def test_only_a_later_event_lets_a_scavenge_erase_the_last_one(autojump_clock):
-    """docs/admin.md."""
+    """docs/operations/admin.md."""
     async with (
         open_node(port=None, version="26.1") as node,
         open_connection(node.settings, connect=node.connect) as conn,
@@ -45,13 +45,13 @@ async def test_only_a_later_event_lets_a_scavenge_erase_the_last_one(autojump_cl
 
 
 def test_a_connection_string_can_choose_a_read_only_replica():
-    """docs/settings.md."""
+    """docs/reference/settings.md."""
     assert Settings.from_url("GossipSeeds=a:2113;NodePreference=ReadOnlyReplica").mode == "replica"
 
 
 @pytest.mark.parametrize("version", ["4.1.1", "23.10", "26.1"])
 async def test_every_server_pushes_the_event_of_a_link_to_a_forbidden_stream(version, autojump_clock):
-    """docs/metadata.md."""
+    """docs/guides/metadata.md."""
     async with (
         open_node(port=None, version=version, users={"jane": User("secret")}) as node,
         open_connection(node.settings, connect=node.connect) as conn,
@@ -63,7 +63,7 @@ async def test_every_server_pushes_the_event_of_a_link_to_a_forbidden_stream(ver
 
 
 async def test_a_node_with_a_clock_and_a_seed_writes_the_same_log(autojump_clock):
-    """docs/embedded.md."""
+    """docs/reference/embedded.md."""
     event = NewEvent("Placed")
 
     async def write_log():

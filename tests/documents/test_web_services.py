@@ -1,4 +1,4 @@
-"""The web services of the manual, saved beside the `sales.py` of docs/stores.md, in real servers with PostgreSQL."""
+"""The web services of the manual, with `sales.py` of docs/guides/read-models.md, in real servers with PostgreSQL."""
 
 import signal
 from contextlib import ExitStack
@@ -26,8 +26,8 @@ def test_each_web_service_has_a_command():
 @pytest.fixture
 def start(request, tmp_path, dsn, event_store_server):
     """A function that starts a replica, and returns it with a client."""
-    (tmp_path / "sales.py").write_text(with_postgres(ROOT / "docs" / "stores.md")[0])
-    (tmp_path / "web.py").write_text(programs_of(ROOT / "docs" / f"{request.param}.md")[0])
+    (tmp_path / "sales.py").write_text(with_postgres(ROOT / "docs/guides/read-models.md")[0])
+    (tmp_path / "web.py").write_text(programs_of(ROOT / f"docs/guides/{request.param}.md")[0])
     variables = {"TRIO_EXTREME_URL": url_of(event_store_server), "DATABASE_URL": dsn}
     with ExitStack() as stack:
         yield lambda: stack.enter_context(serving(tmp_path, variables, *COMMANDS[request.param]))
@@ -76,7 +76,7 @@ def test_a_command_that_ends_the_listener_is_still_answered(start):
 
 
 def run_the_manuals_tests(name, folder, variables, *options):
-    (source,) = [source for _, source, saved_as in examples_of(ROOT / "docs" / "asyncio.md") if saved_as == name]
+    (source,) = [source for _, source, saved_as in examples_of(ROOT / "docs/guides/asyncio.md") if saved_as == name]
     (folder / name).write_text(source, "utf-8")
     with running(folder, variables, "pytest", "-p", "no:cacheprovider", *options, name) as tests:
         assert tests.process.wait(TIMEOUT) == 0, tests.log
@@ -85,8 +85,8 @@ def run_the_manuals_tests(name, folder, variables, *options):
 
 @pytest.mark.postgres
 def test_the_service_for_asyncio_is_started_by_one_test_after_another(tmp_path, dsn, event_store_server):
-    (tmp_path / "sales.py").write_text(with_postgres(ROOT / "docs" / "stores.md")[0])
-    (tmp_path / "web.py").write_text(programs_of(ROOT / "docs" / "asyncio.md")[0])
+    (tmp_path / "sales.py").write_text(with_postgres(ROOT / "docs/guides/read-models.md")[0])
+    (tmp_path / "web.py").write_text(programs_of(ROOT / "docs/guides/asyncio.md")[0])
     run_the_manuals_tests(
         "test_web.py", tmp_path, {"TRIO_EXTREME_URL": url_of(event_store_server), "DATABASE_URL": dsn}
     )

@@ -57,7 +57,7 @@ class Server:
         self._size = size
 
     def answer(self, lookup, count=4096):
-        """The next page, over the wire (docs/protocol.md, 3.5)."""
+        """The next page, over the wire (docs/internals/protocol.md, 3.5)."""
         operation = lookup.operation(count)
         request = schema.ReadStreamEvents.FromString(payload_of(operation))
         self.asked.append(request)

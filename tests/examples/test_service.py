@@ -1,4 +1,4 @@
-"""The service of docs/service.md, run as that page says."""
+"""The service of docs/guides/service.md, run as that page says."""
 
 import os
 import re
@@ -173,7 +173,7 @@ async def test_a_replica_stays_in_service_while_a_migration_holds_up_the_read_mo
 
 
 def test_the_health_check_is_the_recipe_of_the_manual():
-    (recipe,) = re.findall(r"is_ready = .*", (ROOT / "docs/replicas.md").read_text("utf-8"))
+    (recipe,) = re.findall(r"is_ready = .*", (ROOT / "docs/operations/replicas.md").read_text("utf-8"))
     assert recipe in (ROOT / "examples/service/web.py").read_text("utf-8")
 
 

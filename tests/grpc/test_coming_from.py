@@ -11,7 +11,7 @@ from trio_extreme import Admin, Connection, Filter, aio, blocking
 
 official = pytest.importorskip("kurrentdbclient", reason="it needs a newer protobuf than `nox -s lowest` installs")
 
-PAGE = (Path(__file__).parents[2] / "docs" / "from-kurrentdbclient.md").read_text("utf-8")
+PAGE = (Path(__file__).parents[2] / "docs/guides/from-kurrentdbclient.md").read_text("utf-8")
 ROWS = re.findall(r"^\| (`.*`) \| (.*) \|$", PAGE, re.MULTILINE)
 OWNERS = {"conn": Connection, "admin": Admin, "Filter": Filter, "": trio_extreme, "aio": aio, "blocking": blocking}
 

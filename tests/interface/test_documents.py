@@ -25,7 +25,7 @@ MEMBER = re.compile(rf"(?<![\w/])(?=({'|'.join(OWNERS)})\.(?!md\b|py\b)([a-z_]+)
 
 def shown(root):
     """Yield the paths that the documents and examples show, spelled as in a record."""
-    for file in [root / "README.md", *root.glob("docs/*.md"), *root.glob("examples/**/*.py")]:
+    for file in [root / "README.md", *root.glob("docs/**/*.md"), *root.glob("examples/**/*.py")]:
         text = file.read_text("utf-8")
         for module, names in IMPORT.findall(text):
             yield from (f"{module}.{name}" for name in re.findall(r"\w+", re.sub(r" as \w+", "", names)))

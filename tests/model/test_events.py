@@ -91,7 +91,7 @@ def test_invalid_arguments_are_refused(arguments, text):
 
 
 def test_the_largest_event():
-    """Data and metadata, and two bytes for each character of the type: 3.1 of docs/protocol.md."""
+    """Data and metadata, and two bytes for each character of the type: 3.1 of docs/internals/protocol.md."""
     largest = MAX_EVENT_SIZE - 2 * len("type") - 10
     assert len(NewEvent("type", bytes(largest), bytes(10)).data) == largest
     for data, metadata in ((bytes(largest + 1), bytes(10)), (bytes(largest), bytes(11))):
@@ -141,7 +141,7 @@ def test_json_that_is_nested_too_deeply():
 @pytest.mark.parametrize(
     ("created", "epoch", "expected"),
     [
-        # The example of docs/protocol.md, 2.4; the ticks are finer than the milliseconds.
+        # The example of docs/internals/protocol.md, 2.4; the ticks are finer than the milliseconds.
         (5248820354427387904, 0, datetime(2020, 1, 1, tzinfo=UTC)),
         (5248820354427387904 + 12345670, 1577836801234, datetime(2020, 1, 1, 0, 0, 1, 234567, tzinfo=UTC)),
         (0, 1577836800000, datetime(2020, 1, 1, tzinfo=UTC)),

@@ -12,7 +12,7 @@ FILTERS = {
     "Filter.by_stream(regex='^(a|b)')": Filter("stream", regex="^(a|b)"),
     "Filter.by_type('Person', 'Ž')": Filter("type", ("Person", "Ž")),
     "Filter.by_type(regex='Created$')": Filter("type", regex="Created$"),
-    # .NET clients send the same expression: docs/protocol.md, 3.7.
+    # .NET clients send the same expression: docs/internals/protocol.md, 3.7.
     "Filter.exclude_system()": Filter("type", regex=r"^[^\$].*"),
 }
 

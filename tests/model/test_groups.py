@@ -6,7 +6,7 @@ import pytest
 
 from trio_extreme import END, START, ConsumerStrategy, InvalidArgument, PersistentSettings
 
-# docs/protocol.md, 3.10.
+# docs/internals/protocol.md, 3.10.
 DEFAULTS = {
     "resolve_link_tos": False,
     "start_from": END,

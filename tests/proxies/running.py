@@ -1,4 +1,4 @@
-"""Starts nginx, haproxy and Traefik on loopback, with the configurations of docs/proxies.md."""
+"""Starts nginx, haproxy and Traefik on loopback, with the configurations of docs/operations/proxies.md."""
 
 import os
 import re
@@ -13,7 +13,7 @@ import pytest
 import trio
 
 ROOT = Path(__file__).parents[2]
-GUIDE = (ROOT / "docs" / "proxies.md").read_text("utf-8")
+GUIDE = (ROOT / "docs/operations/proxies.md").read_text("utf-8")
 NGINX, HAPROXY, TRAEFIK = re.findall(r"^```(?:nginx|none|yaml)\n(.*?)^```$", GUIDE, re.DOTALL | re.MULTILINE)
 PATIENCE = 30
 

@@ -98,7 +98,10 @@ async def test_options_and_credentials_go_with_every_request(peer):
 
 
 async def test_the_read_is_retried_until_the_confirmed_position_is_readable(peer):
-    """Servers confirm records before pages show them (docs/protocol.md, pitfall 32), so the read is retried."""
+    """Servers confirm records before pages show them, so the read is retried.
+
+    See docs/internals/protocol.md, pitfall 32.
+    """
     async with open_to_each(peer) as conn, followed(conn.subscribe_all()) as consumer:
         await peer.send_log_page(10)
         await peer.send_log_page()

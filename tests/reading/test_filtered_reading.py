@@ -60,7 +60,7 @@ async def test_count_limits_the_matches(filters, count):
 
 
 def search(start, count):
-    """Return a request whose search window equals its count: docs/protocol.md, 3.7."""
+    """Return a request whose search window equals its count: docs/internals/protocol.md, 3.7."""
     return PageRequest(FILTERED, start, count, count)
 
 
@@ -147,7 +147,7 @@ async def test_the_next_reader_probes_if_the_first_is_refused():
 
 @each_server
 async def test_a_user_without_the_right_gets_access_denied(filters):
-    """The refusal comes as the reply to an unfiltered read: docs/protocol.md, pitfall 34."""
+    """The refusal comes as the reply to an unfiltered read: docs/internals/protocol.md, pitfall 34."""
     server = LogServer(RARE, filters=filters)
     server.denies = True
     async with open_to(server) as conn:

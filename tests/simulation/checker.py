@@ -53,7 +53,7 @@ def check_appends(ledger: Ledger, oracle: Oracle) -> Iterator[str]:
         copies = [where.pop(event_id, []) for event_id in ids]
         if calls[-1].expected == NO_STREAM and ids and ledger.was_overtaken(ids[0]):
             # A request that stayed in the network until its stream was soft-deleted is written too. No client can
-            # prevent that (docs/sending-twice.md).
+            # prevent that (docs/reference/retries.md).
             copies = [records[:1] for records in copies]
         yield from _check_batch(calls, copies, oracle)
     yield from _check_unknown_events(where)

@@ -71,7 +71,7 @@ def test_a_subscription_request_encodes_its_filter(filter, context, kind, data):
         checkpoint_interval=CHECKPOINT_INTERVAL,
     )
     assert payload_of(operation) == expected.SerializeToString()
-    # Servers refuse access if the empty name is missing (docs/protocol.md, 2.4).
+    # Servers refuse access if the empty name is missing (docs/internals/protocol.md, 2.4).
     assert payload_of(operation).startswith(b"\x0a\x00")
     confirmation = schema.SubscriptionConfirmation(last_commit_position=7, last_event_number=0)
     assert decide(operation, 0xC1, confirmation.SerializeToString()) == Confirmation(7, None)

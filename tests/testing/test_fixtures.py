@@ -63,7 +63,7 @@ def run(source, folder, *arguments):
 
 @pytest.mark.long
 def test_the_documented_tests_pass_in_another_project(tmp_path):
-    page = (Path(__file__).parents[2] / "docs" / "testing.md").read_text("utf-8")
+    page = (Path(__file__).parents[2] / "docs/guides/testing.md").read_text("utf-8")
     first, several, *_ = re.findall(r"```python\n(.+?)```", page, re.DOTALL)
     done = run(first + "\n\n" + several, tmp_path, "-o", "trio_mode=true")
     assert "3 passed" in done.stdout, done.stdout + done.stderr

@@ -57,7 +57,7 @@ def reference(data, limit):
 frames_st = st.lists(st.tuples(st.integers(0, 255), st.binary(min_size=16, max_size=16), st.binary(max_size=60)))
 
 
-# The vectors of docs/protocol.md, 1.1.
+# The vectors of docs/internals/protocol.md, 1.1.
 
 
 @pytest.mark.parametrize(

@@ -154,7 +154,7 @@ def test_unknown_fields_survive():
     [(-2, "feffffffffffffffff01"), (-2147483648, "80808080f8ffffffff01"), (2**63 - 1, "ffffffffffffffff7f")],
 )
 def test_numbers_on_the_wire(number, written):
-    """The vectors of docs/protocol.md, 1.1."""
+    """The vectors of docs/internals/protocol.md, 1.1."""
     data = schema.WriteEvents(expected_version=number).SerializeToString()
     assert data.hex() == f"10{written}"
     assert schema.WriteEvents.FromString(data).expected_version == number

@@ -1,4 +1,7 @@
-"""Reads the JSON of a server's web interface (docs/protocol.md, 5). It is untrusted, so every value is checked."""
+"""Reads the JSON of a server's web interface. It is untrusted, so every value is checked.
+
+See docs/internals/protocol.md, 5.
+"""
 
 from __future__ import annotations
 

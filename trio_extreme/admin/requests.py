@@ -1,4 +1,4 @@
-"""The requests of an `Admin`, and the errors for their refusals (docs/protocol.md, 5).
+"""The requests of an `Admin`, and the errors for their refusals (docs/internals/protocol.md, 5).
 
 Errors show only the beginning of a server's text, without secrets.
 """

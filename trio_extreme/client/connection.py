@@ -223,13 +223,13 @@ class Connection:
 
         If no answer comes, the events are sent again with the same ids, if necessary after checking whether the stream
         already has them. If that does not settle it, this raises `OutcomeUnknown`. With an event number as `expected`
-        they are never written twice; without one, only in the three rare cases of docs/sending-twice.md.
+        they are never written twice; without one, only in the three rare cases of docs/reference/retries.md.
 
         If you cancel it, the events may have been written. To retry safely, append the same `NewEvent` objects with the
         same event number as `expected`. NO_STREAM is as safe unless the stream is deleted in between; ANY is not.
 
         Without events, it checks `expected`, and recreates a soft-deleted stream. With ANY and NO_STREAM that can take
-        several requests (docs/sending-twice.md).
+        several requests (docs/reference/retries.md).
         """
         batch = validation.check_events(events)
         validation.check_stream(stream)

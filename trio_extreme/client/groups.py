@@ -1,8 +1,8 @@
 """Creates and ensures groups.
 
 Servers load a group again at every update, even one that changes nothing, and some groups lose events then
-(docs/persistent.md). So `ensure_group` looks at the settings first. Looking never fails the call: if no answer says
-that they are the same, the update is sent.
+(docs/guides/persistent-subscriptions.md). So `ensure_group` looks at the settings first. Looking never fails the call:
+if no answer says that they are the same, the update is sent.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Authenticates each frame and passes it to its handler, without I/O (docs/protocol.md, 1.2 and 1.3).
+"""Authenticates each frame and passes it to its handler, without I/O (docs/internals/protocol.md, 1.2 and 1.3).
 
 Requests are answered at once and in order, except the changes in `Client.unchecked`. Clients must not rely on that:
 real servers answer out of order.
@@ -108,7 +108,7 @@ class Service:
             Command.UNSUBSCRIBE_FROM_STREAM: self._unsubscribe,
         }
         served = {command: handler for command, handler in served.items() if command not in store.version.lacks}
-        #: Reads, writes and subscriptions. A starting node refuses them (docs/protocol.md, 1.4).
+        #: Reads, writes and subscriptions. A starting node refuses them (docs/internals/protocol.md, 1.4).
         self.requests = served.keys() - _ACCEPTED_WHILE_STARTING
         #: All other commands get BadRequest.
         self.answered = served.keys() | _ABOUT_CONNECTIONS
@@ -295,7 +295,7 @@ class Service:
         if credentials is None:
             client.reply(Command.NOT_AUTHENTICATED, correlation, b"No user credentials provided.")
             return
-        # Wrong credentials are kept too, so later frames without their own fail (docs/protocol.md, 1.3).
+        # Wrong credentials are kept too, so later frames without their own fail (docs/internals/protocol.md, 1.3).
         client.login, client.identity = credentials, self.identify(credentials)
         if client.identity is None:
             client.reply(Command.NOT_AUTHENTICATED, correlation, b"Unauthorized")
@@ -313,7 +313,7 @@ class Service:
         return _NAMES[command]
 
     def _split_credentials(self, body: bytes) -> tuple[Credentials, bytes]:
-        """Return the credentials and the payload after them (docs/protocol.md, 1.2)."""
+        """Return the credentials and the payload after them (docs/internals/protocol.md, 1.2)."""
         version = self.store.version
         credentials, payload = decode_credentials(body, tokens=version.takes_tokens)
         is_empty = not (credentials.password or credentials.token or payload)

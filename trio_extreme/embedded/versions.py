@@ -85,7 +85,7 @@ class WebRules:
 
 @dataclass(frozen=True, kw_only=True)
 class ServerVersion(FormerNames):
-    """The behaviour of one server release. Section numbers refer to docs/protocol.md."""
+    """The behaviour of one server release. Section numbers refer to docs/internals/protocol.md."""
 
     name: str
     #: Its key in `VERSIONS`.

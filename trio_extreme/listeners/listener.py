@@ -69,8 +69,8 @@ class Listener:
     **at least once**: its checkpoint is stored after the handler has returned, so if the process dies between the two,
     the event is handled again. With a transactional store, such as `SqliteCheckpoints` and `PostgresCheckpoints`, it
     counts exactly once: the handler is `handle(event, db)`, and what it does with `db` is committed together with the
-    checkpoint. `docs/listeners.md`, `docs/stores.md` and `docs/replicas.md` have examples. A service
-    runs its listeners with `run_listeners`, which stops them gracefully.
+    checkpoint. `docs/guides/listeners.md`, `docs/guides/read-models.md` and `docs/operations/replicas.md` have
+    examples. A service runs its listeners with `run_listeners`, which stops them gracefully.
 
     - `stream`: a stream, which may consist of links (`$ce-…`), or ALL, from which `filter` can choose
     - `handle`: a coroutine function, or `Handlers` with one for each event type. Returning STOP ends the listener

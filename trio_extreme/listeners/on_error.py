@@ -49,7 +49,7 @@ class DeadLetter:
 
     Later events with the same key wait behind it, and other keys go on. The listener retries each key in order: when it
     starts or takes over, with a growing delay, and after `Listener.retry_dead_letters`. Each event is still applied
-    exactly once. It needs one of this library's stores in PostgreSQL or SQLite. See `docs/dead-letters.md`.
+    exactly once. It needs one of this library's stores in PostgreSQL or SQLite. See `docs/guides/dead-letters.md`.
     """
 
 

@@ -23,7 +23,10 @@ from trio_extreme.model.values import Position, utf8_size
 T = TypeVar("T")
 
 MAX_EVENT_SIZE = 16 * 1024 * 1024 - 10_000
-"""The servers' limit for data, metadata and two bytes for each character of the type (docs/protocol.md, 3.1)."""
+"""The servers' limit for data, metadata and two bytes for each character of the type.
+
+See docs/internals/protocol.md, 3.1.
+"""
 
 JSON_CONTENT = 1
 """The content type of JSON; anything else is binary."""
@@ -399,7 +402,7 @@ class PersistentEvent(Event):
 
     @property
     def ack_id(self) -> UUID:
-        """The id that acks use: the link's, if there is one, or the event's (docs/protocol.md, 3.10)."""
+        """The id that acks use: the link's, if there is one, or the event's (docs/internals/protocol.md, 3.10)."""
         return UUID(bytes_le=self.ack_id_bytes[:16])
 
 

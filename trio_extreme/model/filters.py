@@ -17,7 +17,10 @@ from trio_extreme.errors import InvalidArgument, refuse
 from trio_extreme.model.values import utf8_size
 
 _NO_SYSTEM_EVENTS = r"^[^\$].*"
-"""The expression with which .NET clients exclude events that servers write for themselves (docs/protocol.md, 3.7)."""
+"""The expression with which .NET clients exclude events that servers write for themselves.
+
+See docs/internals/protocol.md, 3.7.
+"""
 
 
 @dataclass(frozen=True, slots=True, repr=False)

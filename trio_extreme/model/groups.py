@@ -45,7 +45,8 @@ class NakAction(IntEnum):
     RETRY = 2
     #: Treat it as handled.
     SKIP = 3
-    #: Despite the name, servers treat the event as handled and do not stop anything (docs/protocol.md, pitfall 40).
+    #: Despite the name, servers treat the event as handled and do not stop anything (docs/internals/protocol.md,
+    #: pitfall 40).
     STOP = 4
 
 
@@ -53,8 +54,8 @@ class NakAction(IntEnum):
 class PersistentSettings:
     """The settings of a group, with the names and defaults of the .NET client. Times are in seconds.
 
-    Raises `InvalidArgument` for settings with which servers would deliver no event, or never answer (docs/protocol.md,
-    3.10).
+    Raises `InvalidArgument` for settings with which servers would deliver no event, or never answer
+    (docs/internals/protocol.md, 3.10).
     """
 
     #: Deliver the events that links point to, instead of the links.

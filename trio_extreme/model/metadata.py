@@ -3,7 +3,7 @@
 Two rules for metadata that others wrote:
 
 1. Parsing never raises. If a part of the metadata is invalid, servers ignore all of it. So does this module, and
-   `problem` says why (docs/protocol.md, 3.12).
+   `problem` says why (docs/internals/protocol.md, 3.12).
 2. Metadata with a `problem` cannot be changed or written, because that would lose what is stored. It can be replaced.
 """
 

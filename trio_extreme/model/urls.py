@@ -101,7 +101,9 @@ def parse_variables(given: Mapping[str, str], prefix: str, options: Mapping[str,
         name = f"{prefix}{key.upper()}"
         if key not in options:
             near = get_close_matches(key, options, n=1)
-            hint = f"did you mean {prefix}{near[0].upper()}?" if near else "docs/settings.md lists the settings"
+            hint = (
+                f"did you mean {prefix}{near[0].upper()}?" if near else "docs/reference/settings.md lists the settings"
+            )
             raise InvalidArgument(f"environment: {name} is unknown; {hint}")
         found[key] = convert(f"environment: {name}", text, options[key])
     return found

@@ -1,4 +1,6 @@
-"""Requests for pages of `$all`, with a filter or without, and for filtered subscriptions (docs/protocol.md, 3.7, 3.8).
+"""Requests for pages of `$all`, with a filter or without, and for filtered subscriptions.
+
+See docs/internals/protocol.md, 3.7, 3.8.
 
 If the server does not filter, we read whole pages and drop the events that do not match. The caller gets the
 same kind of page either way: few events or none, and a next position after all the events that were examined.

@@ -1,4 +1,7 @@
-"""Stream metadata and default rights, which are stored as the last event of a stream (docs/protocol.md, 3.12)."""
+"""Stream metadata and default rights, which are stored as the last event of a stream.
+
+See docs/internals/protocol.md, 3.12.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rules for sending a request again after it got no answer (docs/sending-twice.md).
+"""The rules for sending a request again after it got no answer (docs/reference/retries.md).
 
 Each operation names its rule as `resend`, and `PendingRequest.retry` in the engine follows it.
 """

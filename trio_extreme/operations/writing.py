@@ -92,7 +92,7 @@ class Delete(Operation[DeleteResult]):
         """Raise `WrongExpectedVersion`, unless the server only says so because there is no such stream.
 
         Servers from 21.10 answer so to the soft delete of a stream that never existed, even if that was the expected
-        version. Older ones report success (docs/protocol.md, 3.3).
+        version. Older ones report success (docs/internals/protocol.md, 3.3).
         """
         if not self.hard and (self.expected == ANY or self.expected == actual == NO_STREAM):
             return DeleteResult(None)
@@ -109,7 +109,7 @@ class Delete(Operation[DeleteResult]):
         raise refusal
 
 
-# --- explicit transactions (docs/protocol.md, 3.2)
+# --- explicit transactions (docs/internals/protocol.md, 3.2)
 
 
 class TransactionOrigin(NamedTuple):
@@ -187,7 +187,10 @@ class CommitTransaction(Operation[WriteResult]):
 
 
 def write_timed_out(stream: str) -> RetryLater:
-    """The node gave up waiting for the others, which may still have the write (docs/protocol.md, pitfall 21)."""
+    """The node gave up waiting for the others, which may still have the write.
+
+    See docs/internals/protocol.md, pitfall 21.
+    """
     msg = f"the servers did not agree in time on a write to {named(stream)}; it may or may not have happened"
     return RetryLater(OutcomeUnknown(msg), executed=True)
 

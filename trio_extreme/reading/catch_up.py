@@ -53,7 +53,7 @@ E = TypeVar("E", bound=Event)
 END_TIMEOUT = 1.0
 """Seconds for which pages may end before the position that the server has confirmed.
 
-Some records become readable a little later than they count, and some never do (docs/protocol.md, pitfall 32).
+Some records become readable a little later than they count, and some never do (docs/internals/protocol.md, pitfall 32).
 """
 
 GAP_TIMEOUT = 10.0

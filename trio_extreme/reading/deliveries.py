@@ -1,8 +1,8 @@
 """The deliveries of one connection to a group that wait for an ack or a nak, or have had a nak.
 
 Acks and naks name only an id, and different events can have the same one. The server sends them all, but tracks only
-the first, until that is acked or nacked (docs/protocol.md, pitfall 53). An ack for a later one would drop the first
-unhandled, and a nak would retry or park the first in its place.
+the first, until that is acked or nacked (docs/internals/protocol.md, pitfall 53). An ack for a later one would drop the
+first unhandled, and a nak would retry or park the first in its place.
 
 Rule: an event that arrives while another one has its id gets an alias, which is its id followed by its stream and
 number. The alias stands for the event everywhere in the subscription, and is never sent.

@@ -8,7 +8,7 @@ from trio_extreme.operations.persistent import Nak, Settlement
 from trio_extreme.reading.deliveries import ID_SIZE
 
 MAX_IDS = 2000
-"""The number of events that one ack or nak may name, as in the .NET client (docs/protocol.md, 3.10)."""
+"""The number of events that one ack or nak may name, as in the .NET client (docs/internals/protocol.md, 3.10)."""
 
 
 class UnsentAcks:

@@ -1,4 +1,7 @@
-"""Groups as TCP messages: changing them, joining one, its events, acks and naks (docs/protocol.md, 3.9 and 3.10)."""
+"""Groups as TCP messages: changing them, joining one, its events, acks and naks.
+
+See docs/internals/protocol.md, 3.9 and 3.10.
+"""
 
 from __future__ import annotations
 
@@ -151,7 +154,7 @@ def encode_settlements(
 ) -> list[bytes]:
     """Return the frames of acks and naks for the consumer that got this confirmation."""
     try:
-        # Not the name of the group (docs/protocol.md, pitfall 38).
+        # Not the name of the group (docs/internals/protocol.md, pitfall 38).
         subscription_id = schema.PersistentSubscriptionConfirmation.FromString(confirmation).subscription_id
     except PARSE_ERRORS:
         # The task that waits for the confirmation finds the same error, and ends the session.

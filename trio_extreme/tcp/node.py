@@ -13,7 +13,7 @@ from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command, decode_payload
 
 PROTOCOL_VERSION = 1
-"""64-bit event numbers. Servers accept 2 and more, and then cannot answer (docs/protocol.md, 1.3)."""
+"""64-bit event numbers. Servers accept 2 and more, and then cannot answer (docs/internals/protocol.md, 1.3)."""
 
 _Finished = schema.ScavengeDatabaseCompleted.ScavengeResult
 _Started = schema.ScavengeDatabaseResponse.ScavengeResult
@@ -39,7 +39,10 @@ def refuse_identify(_: Identify, asked: int, command: int, payload: bytes) -> bo
 
 
 def encode_ping(_: Ping) -> tuple[int, bytes]:
-    """Send one byte: before an empty payload, servers up to 5.0 refuse an empty password (docs/protocol.md, 1.2)."""
+    """Send one byte: before an empty payload, servers up to 5.0 refuse an empty password.
+
+    See docs/internals/protocol.md, 1.2.
+    """
     return Command.PING, b"\0"
 
 

@@ -1,7 +1,7 @@
 """Limits the bytes of all pages that are requested on one connection and have not arrived.
 
-Servers from 4.1 on close a connection on which 10 MiB wait to be sent (docs/protocol.md, pitfall 19). The size of a
-page is known only when it arrives, so the budget counts estimates, and uses half of that limit.
+Servers from 4.1 on close a connection on which 10 MiB wait to be sent (docs/internals/protocol.md, pitfall 19). The
+size of a page is known only when it arrives, so the budget counts estimates, and uses half of that limit.
 
 Rule 1: a page counts until its answer arrives, whether its reader has gone or is busy.
 Rule 2: small pages have their own share, so that they never queue behind large ones.

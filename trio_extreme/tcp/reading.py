@@ -1,4 +1,4 @@
-"""Reads of events and pages as TCP messages (docs/protocol.md, 3.4 to 3.7)."""
+"""Reads of events and pages as TCP messages (docs/internals/protocol.md, 3.4 to 3.7)."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ UNFILTERED_ANSWERS: dict[int, int] = {
     Command.FILTERED_READ_ALL_EVENTS_FORWARD: Command.READ_ALL_EVENTS_FORWARD_COMPLETED,
     Command.FILTERED_READ_ALL_EVENTS_BACKWARD: Command.READ_ALL_EVENTS_BACKWARD_COMPLETED,
 }
-"""Servers deny a filtered read in the reply of an unfiltered one (docs/protocol.md, pitfall 34)."""
+"""Servers deny a filtered read in the reply of an unfiltered one (docs/internals/protocol.md, pitfall 34)."""
 
 
 def encode_read_one(read: ReadOne[T]) -> tuple[int, bytes]:
@@ -58,7 +58,7 @@ def read_one(read: ReadOne[T], payload: bytes) -> T:
     done = parse(schema.ReadEventCompleted, payload)
     if done.result == _Event.Success and (done.event.event.event_type or done.event.link.event_type):
         return read.value_of(Event(done.event))
-    # A success without an event means that a stream has no metadata (docs/protocol.md, 3.4).
+    # A success without an event means that a stream has no metadata (docs/internals/protocol.md, 3.4).
     if done.result in (_Event.NotFound, _Event.Success):
         return read.value_without(EventNotFound(read.stream, read.number))
     if done.result == _Event.NoStream:
@@ -129,7 +129,10 @@ def encode_read_all(read: ReadAll) -> tuple[int, bytes]:
 
 
 def read_log_page(read: ReadAll, payload: bytes) -> LogPage:
-    """Return the page. Only the last one is empty; there is no flag for the end (docs/protocol.md, pitfall 30)."""
+    """Return the page. Only the last one is empty; there is no flag for the end.
+
+    See docs/internals/protocol.md, pitfall 30.
+    """
     done = parse(schema.ReadAllEventsCompleted, payload)
     at, following = _check_log_page(read, done)
     earlier, later = (following, read.start) if read.backwards else (read.start, following)

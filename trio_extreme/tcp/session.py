@@ -83,7 +83,8 @@ class TcpSession(Session):
     async def greet(self, check_credentials: Callable[[], Awaitable[None]], credentials: EncodedCredentials) -> None:
         """Identify, then prove the default credentials with a ping: Authenticate has side effects (pitfall 13)."""
         if self.settings.protocol_version != NARROW_VERSION:
-            # It also says that we read 64-bit numbers. Otherwise servers cut them to 32 bits (docs/protocol.md, 1.3).
+            # It also says that we read 64-bit numbers. Otherwise servers cut them to 32 bits
+            # (docs/internals/protocol.md, 1.3).
             with trio.move_on_after(self.settings.identify_timeout):
                 if not await self.ask(Identify(self.connection_name), ANONYMOUS):
                     logger.info("the server is older than 3.9.4: it does not know IdentifyClient")
@@ -96,7 +97,7 @@ class TcpSession(Session):
             if credentials.login or not credentials.data:
                 raise
             # A server without tokens reads a token's length as that of a user name. If the frame is too short for such
-            # a name, it hangs up; else it looks for the password further on (docs/protocol.md, 1.2).
+            # a name, it hangs up; else it looks for the password further on (docs/internals/protocol.md, 1.2).
             if self._server_message:
                 raise TOKENS.missing() from error
             msg = f"{error}; or it knows no {TOKENS.name}: servers have them since {TOKENS.since}"
@@ -168,7 +169,7 @@ class TcpSession(Session):
             self._pages.forget(request)
         if isinstance(known, PendingSubscription) and known.state in (SENT, OPEN):
             # Without credentials, which are not checked here: servers up to 5.0 cannot read an empty password before an
-            # empty payload, and close the connection (docs/protocol.md, 1.2).
+            # empty payload, and close the connection (docs/internals/protocol.md, 1.2).
             self.outbox.put_urgent(encode_frame(Command.UNSUBSCRIBE_FROM_STREAM, request.correlation))
 
     def acknowledge(self, correlation: Hashable, take: Callable[[], list[Settlement]]) -> None:

@@ -1,4 +1,7 @@
-"""Subscriptions as TCP messages: the request, its confirmation, and what is pushed (docs/protocol.md, 3.8)."""
+"""Subscriptions as TCP messages: the request, its confirmation, and what is pushed.
+
+See docs/internals/protocol.md, 3.8.
+"""
 
 from __future__ import annotations
 
@@ -59,7 +62,7 @@ def read_drop(subscribe: Subscribe, payload: bytes) -> TrioExtremeError:
     """Return the error with which the server ends a subscription."""
     reason = parse(schema.SubscriptionDropped, payload).reason
     if isinstance(subscribe, Connect):
-        # The protocol has NotFound, although no server sends it (docs/protocol.md, 3.10).
+        # The protocol has NotFound, although no server sends it (docs/internals/protocol.md, 3.10).
         if reason in (_Reason.NotFound, _Reason.PersistentSubscriptionDeleted):
             return GroupNotFound(subscribe.stream, subscribe.group)
         if reason == _Reason.SubscriberMaxCountReached:

@@ -78,7 +78,7 @@ CODINGS = ByOperation[Coding](
 
 ANSWERS: dict[int, int] = {
     **{command: command + 1 for command in Command},
-    # The protocol skips 0xBD (docs/protocol.md, pitfall 35).
+    # The protocol skips 0xBD (docs/internals/protocol.md, pitfall 35).
     Command.FILTERED_READ_ALL_EVENTS_BACKWARD: Command.FILTERED_READ_ALL_EVENTS_BACKWARD_COMPLETED,
     Command.FILTERED_SUBSCRIBE_TO_STREAM: Command.SUBSCRIPTION_CONFIRMATION,
 }

@@ -69,7 +69,7 @@ def read_delete(delete: Delete, payload: bytes) -> DeleteResult:
     return DeleteResult(_position_of(done))
 
 
-# --- explicit transactions (docs/protocol.md, 3.2)
+# --- explicit transactions (docs/internals/protocol.md, 3.2)
 
 
 def encode_start(start: StartTransaction) -> tuple[int, bytes]:
@@ -99,7 +99,10 @@ def encode_write(write: WriteTransaction) -> tuple[int, bytes]:
 
 
 def read_write(write: WriteTransaction, payload: bytes) -> None:
-    """Check the result, although servers up to 5.0 confirm before they check (docs/protocol.md, pitfall 52)."""
+    """Check the result, although servers up to 5.0 confirm before they check.
+
+    See docs/internals/protocol.md, pitfall 52.
+    """
     done = parse(schema.TransactionWriteCompleted, payload)
     if done.result != _SUCCESS:
         _raise_transaction_refusal(done.result, write.transaction, None)

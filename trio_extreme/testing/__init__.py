@@ -1,4 +1,4 @@
-"""Helpers for the tests of programs that use this library (docs/testing.md).
+"""Helpers for the tests of programs that use this library (docs/guides/testing.md).
 
 The fixtures `event_store` and `event_store_connection` are there as soon as pytest-trio is installed.
 """

@@ -1,4 +1,4 @@
-"""The commands of the protocol and their messages (docs/protocol.md, 2.1)."""
+"""The commands of the protocol and their messages (docs/internals/protocol.md, 2.1)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Frames: what a TCP connection carries (docs/protocol.md, 1.1 and 1.2).
+"""Frames: what a TCP connection carries (docs/internals/protocol.md, 1.1 and 1.2).
 
 Rule 1: only this file knows the layout of a frame.
 Rule 2: whatever a peer sends, this allocates at most one frame of the allowed size, and raises only `ProtocolError`.
@@ -183,7 +183,7 @@ def too_large(body: bytes) -> FrameTooLarge:
 
 
 def encode_credentials(credentials: Credentials) -> bytes:
-    """Encode the credentials between header and payload (docs/protocol.md, 1.2)."""
+    """Encode the credentials between header and payload (docs/internals/protocol.md, 1.2)."""
     check_credentials(credentials)
     if credentials.token:
         return struct.pack("<h", -len(credentials.token)) + credentials.token.encode("ascii")

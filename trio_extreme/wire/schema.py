@@ -37,7 +37,7 @@ def _make_message(descriptor: Descriptor) -> type[Message]:
 def fill_required(message: Message) -> None:
     """Set the required fields that are missing to 0, False or empty, also in the messages inside this one.
 
-    Servers up to 21.10 fail if a required string or list is missing (docs/protocol.md, 2.4).
+    Servers up to 21.10 fail if a required string or list is missing (docs/internals/protocol.md, 2.4).
     """
     descriptor = message.DESCRIPTOR
     for name in REQUIRED.get(descriptor.full_name.removeprefix(f"{_PACKAGE}."), ()):

@@ -1,4 +1,4 @@
-"""Which requests a node of a cluster serves, as docs/protocol.md, 1.4, says."""
+"""Which requests a node of a cluster serves, as docs/internals/protocol.md, 1.4, says."""
 
 import pytest
 

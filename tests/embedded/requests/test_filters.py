@@ -143,7 +143,7 @@ def test_an_invalid_size_or_position_is_an_error_in_the_reply(version):
 
 @each_version
 def test_a_denial_has_the_command_of_an_unfiltered_read(version):
-    """A server bug: docs/protocol.md, pitfall 34."""
+    """A server bug: docs/internals/protocol.md, pitfall 34."""
     server = open_server("a", version=version)
     for command, plain in ((FORWARD, 0xB7), (BACKWARD, 0xB9)):
         reply = server.caller.ask(command, read_filtered(choose("a")), OPS)

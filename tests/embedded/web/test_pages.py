@@ -19,7 +19,7 @@ from trio_extreme.embedded.versions import VERSIONS, find_version
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
-PROTOCOL = (Path(__file__).parents[3] / "docs" / "protocol.md").read_text("utf-8")
+PROTOCOL = (Path(__file__).parents[3] / "docs/internals/protocol.md").read_text("utf-8")
 
 
 def shape(value):

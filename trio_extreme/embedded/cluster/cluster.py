@@ -6,8 +6,8 @@
         cluster.start(killed)
 
 Nodes do not vote. If the master resigns or is missing for long enough, one of the nodes with the longest log is
-appointed. As in a real cluster (docs/embedded.md), a write is acknowledged when a majority of all nodes has it, and
-without a majority there is no master. So no acknowledged write is lost, whichever node dies.
+appointed. As in a real cluster (docs/reference/embedded.md), a write is acknowledged when a majority of all nodes has
+it, and without a majority there is no master. So no acknowledged write is lost, whichever node dies.
 
 All times are Trio's, and all randomness comes from one source. With a mock clock and a seed, every run is the same.
 """

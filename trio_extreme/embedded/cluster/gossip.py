@@ -1,4 +1,4 @@
-"""The reply to `/gossip` about the nodes of a cluster, as each server writes it (docs/protocol.md, 5)."""
+"""The reply to `/gossip` about the nodes of a cluster, as each server writes it (docs/internals/protocol.md, 5)."""
 
 from __future__ import annotations
 

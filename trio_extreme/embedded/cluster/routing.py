@@ -1,4 +1,7 @@
-"""Decides if a node of a cluster serves a request, refuses it or forwards it to the master (docs/protocol.md, 1.4)."""
+"""Decides if a node of a cluster serves a request, refuses it or forwards it to the master.
+
+See docs/internals/protocol.md, 1.4.
+"""
 
 from __future__ import annotations
 

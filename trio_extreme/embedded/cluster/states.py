@@ -8,7 +8,7 @@ from trio_extreme.embedded.versions import ServerVersion
 
 
 class State(Enum):
-    """The values are the names up to 5.x and from 20.6 on (docs/protocol.md, 5)."""
+    """The values are the names up to 5.x and from 20.6 on (docs/internals/protocol.md, 5)."""
 
     #: It is starting.
     INITIALIZING = ("Initializing", "Initializing")

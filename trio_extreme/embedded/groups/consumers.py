@@ -1,4 +1,4 @@
-"""The consumers of a group, and the strategies that choose one for each event (docs/protocol.md, 3.10)."""
+"""The consumers of a group, and the strategies that choose one for each event (docs/internals/protocol.md, 3.10)."""
 
 from __future__ import annotations
 

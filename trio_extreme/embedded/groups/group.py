@@ -1,4 +1,4 @@
-"""A group while the node runs: reading its stream, delivering events, and acks (docs/protocol.md, 3.10).
+"""A group while the node runs: reading its stream, delivering events, and acks (docs/internals/protocol.md, 3.10).
 
 Rule 1: a group is live or reads its stream. If it is live, it gets each event when it is written. If its buffer is
 full, it reads the following events later, a page at a time, until it reaches the end and is live again. Real servers
@@ -9,7 +9,7 @@ Rule 3: whenever there is room, the checkpoint is stored, more is read, and the 
 Rule 4: a fault can cut a connection while it is sent an event. Its consumer stays until the events are handed out,
 because real servers queue the news that it has gone.
 Rule 5: a restart, an election and an update make a new `Group`, which knows only its settings and its checkpoint. It
-loses the events that servers lose then (docs/persistent.md).
+loses the events that servers lose then (docs/guides/persistent-subscriptions.md).
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The events of a group that wait for a consumer, and those that a consumer has not acked (docs/protocol.md, 3.10)."""
+"""The events of a group that wait for a consumer, and those that a consumer has not acked.
+
+See docs/internals/protocol.md, 3.10.
+"""
 
 from __future__ import annotations
 

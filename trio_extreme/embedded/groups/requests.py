@@ -1,4 +1,4 @@
-"""The requests about persistent subscriptions (docs/protocol.md, 3.10). Each `group.Group` does the rest."""
+"""The requests about persistent subscriptions (docs/internals/protocol.md, 3.10). Each `group.Group` does the rest."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The streams in which a node stores its groups, their checkpoints and parked events (docs/protocol.md, 3.10)."""
+"""The streams in which a node stores its groups, their checkpoints and parked events.
+
+See docs/internals/protocol.md, 3.10.
+"""
 
 from __future__ import annotations
 

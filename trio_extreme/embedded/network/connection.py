@@ -1,4 +1,6 @@
-"""The server's side of one connection: a reader, a writer, and the heartbeats (docs/protocol.md, 1.1 and 1.3).
+"""The server's side of one connection: a reader, a writer, and the heartbeats.
+
+See docs/internals/protocol.md, 1.1 and 1.3.
 
 Rule 1: only the writer sends, so a slow client blocks nothing but its own writer.
 Rule 2: queueing never waits. A client that does not read is disconnected at the send limit. Real servers send while

@@ -1,4 +1,4 @@
-"""Which link each standard projection writes for an event (docs/protocol.md, 3.13)."""
+"""Which link each standard projection writes for an event (docs/internals/protocol.md, 3.13)."""
 
 from __future__ import annotations
 

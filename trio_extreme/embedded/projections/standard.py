@@ -1,4 +1,6 @@
-"""The standard projections, which write links to events into streams such as `$ce-…` (docs/protocol.md, 3.13).
+"""The standard projections, which write links to events into streams such as `$ce-…`.
+
+See docs/internals/protocol.md, 3.13.
 
 Rule 1: each event is processed once, in the order of the log, a moment after it was written.
 Rule 2: all links for a few events are written in one batch. So the last link in the log tells how far the projections

@@ -1,4 +1,4 @@
-"""The user accounts of a node (docs/protocol.md, 5).
+"""The user accounts of a node (docs/internals/protocol.md, 5).
 
 A new or changed account is stored in its stream `$user-…`, as on real servers, and overrides the users that the node
 was opened with. The log holds salted hashes, never passwords.

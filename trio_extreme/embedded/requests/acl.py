@@ -1,4 +1,4 @@
-"""Users, and their access rights on streams (docs/protocol.md, 3.12)."""
+"""Users, and their access rights on streams (docs/internals/protocol.md, 3.12)."""
 
 from __future__ import annotations
 

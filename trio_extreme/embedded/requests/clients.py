@@ -27,7 +27,7 @@ class Client:
     version: ServerVersion
     send: Callable[[bytes], None]
     close: Callable[[], None]
-    #: The connection name and the protocol version from IdentifyClient (docs/protocol.md, 1.3).
+    #: The connection name and the protocol version from IdentifyClient (docs/internals/protocol.md, 1.3).
     name: str = ""
     protocol_version: int = 0
     #: The credentials of the last Authenticate, even if wrong, and its result. They apply to frames without their own.

@@ -1,4 +1,4 @@
-"""Event filters, and searching the log for a page of matches (docs/protocol.md, 3.7)."""
+"""Event filters, and searching the log for a page of matches (docs/internals/protocol.md, 3.7)."""
 
 from __future__ import annotations
 

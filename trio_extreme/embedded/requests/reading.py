@@ -1,4 +1,4 @@
-"""Requests that read events, streams and the log (docs/protocol.md, 3.4 to 3.7).
+"""Requests that read events, streams and the log (docs/internals/protocol.md, 3.4 to 3.7).
 
 Events are serialized when they are written. A page joins those bytes and encodes only the remaining fields.
 """
@@ -158,7 +158,7 @@ class Reads:
         except LogReadError as failure:
             reply.result, reply.error = LogResult.Error, str(failure)
         except _AccessDenied:
-            # Servers deny a filtered read with the reply of an unfiltered one (docs/protocol.md, pitfall 34).
+            # Servers deny a filtered read with the reply of an unfiltered one (docs/internals/protocol.md, pitfall 34).
             unfiltered = Command.READ_ALL_EVENTS_FORWARD if forward else Command.READ_ALL_EVENTS_BACKWARD
             request, reply = request._replace(command=unfiltered), _LogReply(result=LogResult.AccessDenied)
             if self._store.version.checks_access_first:
@@ -207,7 +207,10 @@ class _AccessDenied(Exception):
 
 
 def _stream_form(request: Request) -> Form:
-    """Return the encoding for a stream's events: their numbers always have 64 bits (docs/protocol.md, 1.3)."""
+    """Return the encoding for a stream's events: their numbers always have 64 bits.
+
+    See docs/internals/protocol.md, 1.3.
+    """
     return request.client.form._replace(wide=True)
 
 

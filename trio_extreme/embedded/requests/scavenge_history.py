@@ -1,4 +1,4 @@
-"""What a node reports about its scavenges (docs/protocol.md, 3.11).
+"""What a node reports about its scavenges (docs/internals/protocol.md, 3.11).
 
 Each scavenge has a stream `$scavenges-ID` with its start and its end, and `$scavenges` links to both. From 22.10,
 `$scavengePoints` has the points up to which nodes scavenge.

@@ -1,4 +1,4 @@
-"""The work of one scavenge: removing deleted and expired events from the log (docs/protocol.md, 3.11).
+"""The work of one scavenge: removing deleted and expired events from the log (docs/internals/protocol.md, 3.11).
 
 Event numbers and positions do not change. The last event of each stream is kept, because it holds the stream's last
 number. Unlike the node, servers before 22.10 leave the newest part of their log alone.

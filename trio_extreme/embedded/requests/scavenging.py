@@ -1,4 +1,6 @@
-"""The scavenges of one node: starting and ending them, their points, and their reports (docs/protocol.md, 3.11).
+"""The scavenges of one node: starting and ending them, their points, and their reports.
+
+See docs/internals/protocol.md, 3.11.
 
 From 22.10, a scavenge works up to a scavenge point. If the node was interrupted at one, it finishes that. Otherwise it
 takes the last one, unless it has finished that before. Only then does it append a new one.

@@ -1,4 +1,4 @@
-"""Live subscriptions, to which new events are pushed (docs/protocol.md, 3.8)."""
+"""Live subscriptions, to which new events are pushed (docs/internals/protocol.md, 3.8)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Appends, explicit transactions and deletes (docs/protocol.md, 3.1 to 3.3).
+"""Appends, explicit transactions and deletes (docs/internals/protocol.md, 3.1 to 3.3).
 
 A transaction's whole state is in the log, so any connection can continue it by its id, even after a restart.
 """

@@ -1,4 +1,6 @@
-"""How replies are encoded, depending on the server's version and its client's (docs/protocol.md, 1.3 and 2.4).
+"""How replies are encoded, depending on the server's version and its client's.
+
+See docs/internals/protocol.md, 1.3 and 2.4.
 
 Rule: every message that the node sends goes through `encode` or `Record.field_for`, so no other module has to know
 this.

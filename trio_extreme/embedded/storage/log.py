@@ -1,4 +1,4 @@
-"""Pages of the log, and where the next page begins (docs/protocol.md, 3.6)."""
+"""Pages of the log, and where the next page begins (docs/internals/protocol.md, 3.6)."""
 
 from __future__ import annotations
 

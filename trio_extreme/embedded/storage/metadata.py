@@ -1,4 +1,4 @@
-"""The parts of stream metadata and of `$settings` that a server reads (docs/protocol.md, 3.12).
+"""The parts of stream metadata and of `$settings` that a server reads (docs/internals/protocol.md, 3.12).
 
 The client has its own parser of the same JSON. That way, a misunderstanding shows up in tests.
 """

@@ -1,4 +1,4 @@
-"""Reading pages of a stream and single events, and following links (docs/protocol.md, 3.4 and 3.5)."""
+"""Reading pages of a stream and single events, and following links (docs/internals/protocol.md, 3.4 and 3.5)."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ StreamResult = schema.ReadStreamEventsCompleted.ReadStreamResult
 MEMORY = "$mem-"
 """The prefix of streams that servers keep in memory."""
 
-# Names of streams may contain an @, so only the first one separates (docs/protocol.md, 6, 51). Servers read the number
-# as .NET does: with a sign, zeros before it, and white space around it.
+# Names of streams may contain an @, so only the first one separates (docs/internals/protocol.md, 6, 51). Servers read
+# the number as .NET does: with a sign, zeros before it, and white space around it.
 _LINK = re.compile(rb"\s*([+-]?[0-9]+)\s*@(.*)", re.DOTALL)
 
 

@@ -1,4 +1,4 @@
-"""The ids of recent events (docs/protocol.md, 3.1)."""
+"""The ids of recent events (docs/internals/protocol.md, 3.1)."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ from trio_extreme.wire import schema
 
 WIDE_TOMBSTONE = 2**63 - 1
 NARROW_TOMBSTONE = 2**31 - 1
-"""The number of a tombstone for clients that do not know 64-bit numbers (docs/protocol.md, 1.3)."""
+"""The number of a tombstone for clients that do not know 64-bit numbers (docs/internals/protocol.md, 1.3)."""
 
 DELETED_TYPE = "$streamDeleted"
 LINK_TYPE = "$>"
@@ -93,7 +93,7 @@ def make_event(stream: str, number: int, new: schema.NewEvent, created: int) -> 
     """Return the message with all fields that servers always send. `created` is in microseconds since 1970.
 
     One flag says whether data and metadata are JSON. Times are plain ticks: the recorded servers do not set the two
-    bits for "UTC" (docs/protocol.md, 2.4).
+    bits for "UTC" (docs/internals/protocol.md, 2.4).
     """
     content = int(new.data_content_type == JSON)
     return schema.EventRecord(

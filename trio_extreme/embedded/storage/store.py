@@ -1,4 +1,4 @@
-"""Streams, and what appends, deletes and transactions do to them (docs/protocol.md, 3.1 to 3.3).
+"""Streams, and what appends, deletes and transactions do to them (docs/internals/protocol.md, 3.1 to 3.3).
 
 Rule 1: everything that changes the log is in this file.
 Rule 2: nothing here knows who the client is. `acl` checks rights before.

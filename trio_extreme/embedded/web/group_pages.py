@@ -1,4 +1,4 @@
-"""The pages that list groups, show their statistics and replay parked events (docs/protocol.md, 5)."""
+"""The pages that list groups, show their statistics and replay parked events (docs/internals/protocol.md, 5)."""
 
 from __future__ import annotations
 

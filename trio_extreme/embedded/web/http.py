@@ -1,4 +1,4 @@
-"""Routing and authentication for the web interface (docs/protocol.md, 5).
+"""Routing and authentication for the web interface (docs/internals/protocol.md, 5).
 
 A page is a function from a `PageRequest` to a `Response`, registered with `Web.add`.
 """

@@ -1,4 +1,7 @@
-"""The pages about the node itself: its gossip, health, version, statistics and scavenges (docs/protocol.md, 5)."""
+"""The pages about the node itself: its gossip, health, version, statistics and scavenges.
+
+See docs/internals/protocol.md, 5.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The pages that show and change projections (docs/protocol.md, 5)."""
+"""The pages that show and change projections (docs/internals/protocol.md, 5)."""
 
 from __future__ import annotations
 

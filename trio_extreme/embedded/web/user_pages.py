@@ -1,4 +1,4 @@
-"""The pages that list and change users (docs/protocol.md, 5)."""
+"""The pages that list and change users (docs/internals/protocol.md, 5)."""
 
 from __future__ import annotations
 

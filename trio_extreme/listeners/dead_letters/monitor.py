@@ -87,7 +87,7 @@ class Monitor:
             try:
                 await table.create()
             except CheckpointError as error:
-                error.add_note(f"DeadLetter() needs the table {DEAD_LETTERS}: see docs/dead-letters.md")
+                error.add_note(f"DeadLetter() needs the table {DEAD_LETTERS}: see docs/guides/dead-letters.md")
                 raise
         self.summary, self.poll_at = await table.summary(), -inf
 
