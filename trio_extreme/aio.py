@@ -1,7 +1,7 @@
-"""The library for asyncio. Its classes have the methods of their namesakes in `trio_extreme`.
+"""The asyncio API. Its classes have the same methods as the classes of the same name in `trio_extreme`.
 
-Events, settings, stores and errors are the same as on Trio: import them from `trio_extreme`. `aio.pyi` shows what this
-module has, and `docs/guides/asyncio.md` how to use it.
+Events, settings, stores and errors are the same as on Trio: import them from `trio_extreme`. See `aio.pyi` for the
+contents of this module, and `docs/guides/asyncio.md` for how to use it.
 """
 
 from __future__ import annotations
@@ -68,28 +68,36 @@ WithNotices = _classes["WithNotices"]
 
 
 def open_connection(settings: Settings | str, *, connect: Connect | None = None) -> Connection:
-    """Return a connection for `async with`, which opens, reconnects and fails as `trio_extreme.open_connection` does.
+    """Return a connection for use with `async with`.
 
-    It lives in a thread that runs Trio and ends with the block. `connect` is called there. Handlers, decisions and your
-    own stores run on the loop of the task that awaits `run` or `decide`, with a copy of its context variables.
+    The connection opens, reconnects and fails in the same way as with `trio_extreme.open_connection`. It runs in a
+    background Trio thread, which stops when the block exits. `connect` is called in that thread. Handlers, decision
+    functions and custom checkpoint stores run on the event loop of the task that awaits `run` or `decide`, with a copy
+    of that task's context variables.
 
-    Calls begin in the order in which they were made. A cancelled call returns once Trio has cancelled it. Without a
-    block, the first call opens it, and `close` ends it. After that, or after a block, it can be entered again.
+    Calls start in the order in which they were made. A cancelled call returns only after Trio has cancelled the
+    operation.
+
+    The block is optional. Without it, the first call opens the connection, and `close` closes it. After `close`, or
+    after a block has exited, you can enter the connection again.
     """
     return _classes.open_connection(settings, connect)
 
 
 def open_admin(settings: Settings | str, *, connect: Connect | None = None) -> Admin:
-    """Return an `Admin` for `async with`, like `trio_extreme.open_admin`. It has a thread, as a connection has."""
+    """Return an `Admin` for use with `async with`, like `trio_extreme.open_admin`.
+
+    Like a connection, the `Admin` runs in its own background thread.
+    """
     return _classes.open_admin(settings, connect)
 
 
 def run_listeners(
     *listeners: Listener | GroupListener | FanoutListener, grace: float = 10.0
 ) -> AbstractAsyncContextManager[RunningListeners]:
-    """Run listeners during an `async with` block, and stop them gracefully, as `trio_extreme.run_listeners` does.
+    """Run listeners during an `async with` block and stop them gracefully, like `trio_extreme.run_listeners`.
 
-    Each listener has a task of its own. The first error of a listener cancels the task that has entered the block, and
-    is raised from the block.
+    Each listener runs in its own task. The first error in any listener cancels the task that entered the block, and the
+    block raises that error.
     """
     return run_on_asyncio(_classes, listeners, grace)

@@ -1,7 +1,7 @@
-"""The library for blocking code. Its classes have the methods of their namesakes in `trio_extreme`, without `await`.
+"""The blocking API. Its classes have the same methods as the classes of the same name in `trio_extreme`.
 
-Events, settings, stores and errors are the same as on Trio: import them from `trio_extreme`. `blocking.pyi` shows what
-this module has, and `docs/guides/blocking.md` how to use it.
+Call the methods without `await`. Events, settings, stores and errors are the same as on Trio: import them from
+`trio_extreme`. See `blocking.pyi` for the contents of this module, and `docs/guides/blocking.md` for how to use it.
 """
 
 from __future__ import annotations
@@ -71,29 +71,37 @@ WithNotices = _classes["WithNotices"]
 
 
 def open_connection(settings: Settings | str, *, connect: Connect | None = None) -> Connection:
-    """Return a connection for `with`, which opens, reconnects and fails as `trio_extreme.open_connection` does.
+    """Return a connection for use with `with`. Any number of threads can share the connection.
 
-    Any number of threads may share it. It lives in a thread that runs Trio and ends with the block. `connect` is called
-    there. Handlers, decisions and your own stores run in the thread that calls `run` or `decide`.
+    The connection opens, reconnects and fails in the same way as with `trio_extreme.open_connection`. It runs in a
+    background Trio thread, which stops when the block exits. `connect` is called in that thread. Handlers, decision
+    functions and custom checkpoint stores run in the thread that calls `run` or `decide`.
 
-    Without a block, the first call opens it and raises if that fails; the next call tries again. `close` ends it, but
-    a program can exit without that. After that, or after a block, it can be entered again. After a fork, the child
-    opens a connection of its own at its first call. Under gevent and eventlet, each call raises `RuntimeError`.
+    The block is optional. Without it, the first call opens the connection. If opening fails, that call raises the
+    error, and the next call tries again. `close` closes the connection, but a program can exit without calling it.
+    After `close`, or after a block has exited, you can enter the connection again.
+
+    After a fork, the child process opens its own connection on its first call. Under gevent and eventlet, every call
+    raises `RuntimeError`.
     """
     return _classes.open_connection(settings, connect)
 
 
 def open_admin(settings: Settings | str, *, connect: Connect | None = None) -> Admin:
-    """Return an `Admin`, like `trio_extreme.open_admin`. It has a thread and needs no block, as a connection."""
+    """Return an `Admin`, like `trio_extreme.open_admin`.
+
+    Like a connection, the `Admin` runs in its own background thread, and the `with` block is optional.
+    """
     return _classes.open_admin(settings, connect)
 
 
 def run_listeners(
     *listeners: Listener | GroupListener | FanoutListener, grace: float = 10.0
 ) -> AbstractContextManager[RunningListeners]:
-    """Run listeners during a `with` block, and stop them gracefully, as `trio_extreme.run_listeners` does.
+    """Run listeners during a `with` block and stop them gracefully, like `trio_extreme.run_listeners`.
 
-    Each listener has a thread of its own. The first error of a listener cancels the block's calls of this library, such
-    as `running.wait()`, and is raised from the block. A handler that outlasts `grace` is waited for, with a WARNING.
+    Each listener runs in its own thread. The first error in any listener cancels the calls to this library inside the
+    block, such as `running.wait()`, and the block raises that error. If a handler is still running after `grace`
+    seconds, the block logs a WARNING and waits for the handler to finish.
     """
     return run_on_threads(_classes, listeners, grace)

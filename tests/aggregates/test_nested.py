@@ -153,8 +153,8 @@ async def test_a_cycle_through_another_task_is_logged_after_a_minute(accounts, c
         nursery.start_soon(watch)
         await accounts.decide("a", lambda _: in_child_task(accounts.decide, "a", deposit(1)))
     expected = (
-        "a call has had the turn of stream 'a' for 60 s, and waits for the function that was given to decide, "
-        "whose own commands wait for the turn of 'a'; calls that wait behind it: 1"
+        "a command has held the lock on stream 'a' for 60 s, and waits for the function that was given to decide, "
+        "whose own commands wait for the lock on 'a'; calls that wait behind it: 1"
     )
     assert logs == [[], [expected]]
     assert (await accounts.decide("a", deposit(1))).number == 0

@@ -83,8 +83,8 @@ async def test_a_function_that_hangs_is_logged_at_a_falling_rate_and_may_still_e
     await trio.sleep(25)
     await outcomes_of([partial(accounts.decide, "a", slow(500)), partial(accounts.load, "a")])
     assert warnings_in(caplog) == [
-        f"a call has had the turn of stream 'a' for {seconds} s, and waits for the function that was given to decide; "
-        "calls that wait behind it: 1"
+        f"a command has held the lock on stream 'a' for {seconds} s, and waits for the function that was given to "
+        "decide; calls that wait behind it: 1"
         for seconds in (60, 120, 240, 480)
     ]
     assert {record.levelno for record in caplog.records} == {logging.WARNING}

@@ -62,36 +62,43 @@ _Function = Callable[..., Awaitable[Sequence[tuple[Any, ...]]]]
 
 @dataclass(frozen=True, slots=True)
 class Decision(WriteResult, Generic[S, E]):
-    """The result of a command. It is the `WriteResult` of its events, so `Listener.reached` takes it.
+    """The result of a command.
 
-    For a repeat, `events`, `first` and `last` are those of the first time, while `state` and `number` include what has
-    happened since. `position` is None then, for a decision without events, and sometimes after a lost answer.
+    A `Decision` is the `WriteResult` of the command's events, so you can pass it to `Listener.reached`.
+
+    For a duplicate command, `events`, `first` and `last` describe what the original command stored, while `state` and
+    `number` also include the events that were appended since. `position` is None for a duplicate, for a decision
+    without events, and sometimes after a response was lost.
     """
 
-    #: The state of the stream with these events.
+    #: The state of the stream, with the command's events applied.
     state: S = field(repr=False)
-    #: The number of the last event in `state`, as `Aggregates.load` returns it.
+    #: The number of the last event that was applied to `state`, as returned by `Aggregates.load`.
     number: int
     #: The bodies of the command's events.
     events: tuple[E, ...] = field(repr=False)
-    #: True if another call has stored `events`, and this one nothing. That call may have had other arguments.
+    #: True if the command is a duplicate: another call stored `events`, and this call stored nothing. The other call
+    #: may have had different arguments.
     is_repeat: bool = False
 
 
 class Aggregates(Generic[S, E]):
-    """Runs commands for streams of one kind, such as accounts. Make one for each kind, and share it among tasks.
+    """Runs commands against streams of one kind, such as accounts.
 
-    - `types`: the classes of the events
-    - `initial`: returns the state of a stream without events. `copy.deepcopy` must be able to copy states
-    - `evolve`: `evolve(state, event)` returns the state after an event. It may change the one that it gets
-    - `cache_size`: keep the states of the streams that were used last, as long as these have at most this many events
-      in all. A command for such a stream needs two short reads. An event takes about 150 bytes, besides the state, and
-      each stream counts as seven more
-    - `immutable`: with True, states are never copied. Then nobody may change one, not even `evolve`. Otherwise lists,
-      dicts, sets and dataclasses are copied fastest
-    - `metadata`: returns a dict or None for each command, such as the acting user. It runs in the context of the caller
-    - `whole_history`: with False, a stream whose beginning is truncated, expired or soft-deleted gets the state of the
-      events that are left, instead of raising `HistoryIncomplete`
+    Create one instance for each kind of stream, and share it among tasks.
+
+    - `types`: the `EventTypes` that contains the event classes.
+    - `initial`: a function that returns the state of a stream without events. States must support `copy.deepcopy`.
+    - `evolve`: `evolve(state, event)` returns the state after an event. The function may modify the state it receives.
+    - `cache_size`: the maximum total number of events in the streams whose states are cached. The cache keeps the most
+      recently used streams, and a command for a cached stream needs two short reads. In addition to the states, the
+      cache uses about 150 bytes per event. Each stream counts as seven extra events.
+    - `immutable`: if True, states are never copied, so no code may modify a state, not even `evolve`. If False, states
+      that consist of lists, dicts, sets and dataclasses are the fastest to copy.
+    - `metadata`: a function that returns the metadata for each command, such as the current user, as a dict or None.
+      The function runs in the caller's context.
+    - `whole_history`: if True, a stream whose first events were truncated, expired or soft-deleted raises
+      `HistoryIncomplete`. If False, the state is built from the remaining events.
     """
 
     def __init__(
@@ -125,12 +132,17 @@ class Aggregates(Generic[S, E]):
     async def load(self, stream: str, *, as_of: int | datetime | None = None) -> tuple[S, int]:
         """Return the state of a stream and the number of its last event, which is NO_STREAM for a new stream.
 
-        It waits for earlier commands of this object for the stream, except in the function of a command and in tasks
-        that such a function has started. It stores nothing. So, like any read, it may lag on a follower or during an
-        election. Raises `HistoryIncomplete`, `StreamDeleted`, and the errors of `EventTypes.decode` and of a read.
+        `load` first waits for this object's earlier commands for the stream. It does not wait in the function of a
+        command, or in tasks started by that function.
 
-        With `as_of`, it returns an earlier state, without the cache. That is the state after the event with this number
-        (`EventNotFound` if there is none yet), or before the first event that the server wrote after this time.
+        `load` stores nothing. Like any read, it can return a stale state on a follower or during an election.
+
+        Pass `as_of` to get an earlier state, bypassing the cache:
+
+        - An event number selects the state after that event. Raises `EventNotFound` if the event does not exist yet.
+        - A datetime with a time zone selects the state before the first event that the server wrote after that time.
+
+        Raises `HistoryIncomplete`, `StreamDeleted`, the errors of `EventTypes.decode`, and the errors of a read.
         """
         if as_of is not None:
             if not (is_integer(as_of, NO_STREAM) or (isinstance(as_of, datetime) and as_of.utcoffset() is not None)):
@@ -156,26 +168,36 @@ class Aggregates(Generic[S, E]):
         cause: RecordedEvent | None = None,
         purpose: str | None = None,
     ) -> Decision[S, E]:
-        """Call `function` with the state of a stream, and append the events that it returns to exactly that state.
+        """Run a command: call `function` with the state of a stream, and append the events that it returns.
 
-        The function may be async. It refuses by raising an exception, which is raised here once the leader has
-        confirmed the state. If others append meanwhile, it is called again, so it should have no side effects.
+        The events are appended only if the stream has not changed since it was read. If another writer appends in the
+        meantime, `function` is called again with the new state, so it should have no side effects. `function` may be
+        async.
 
-        - `id`: a command with the same id counts once in this stream, as long as its events can be read. A repeat
-          returns these events without calling the function, and has `is_repeat`. A command that has stored none, such
-          as a refused one, is decided again
-        - `expected`: the number that your user saw, NO_STREAM or STREAM_EXISTS. If it does not match, this raises
-          `WrongExpectedVersion`, unless the command is a repeat
-        - `metadata`: a JSON value that each event gets. With a `cause`, or a function for metadata, it must be a dict,
-          and its keys win over theirs
-        - `cause`: the event that this command follows from. The new events get `$causationId` and `$correlationId`.
-          Without an `id`, the command counts once for each `cause` and `purpose` in this stream
-        - `purpose`: a name for this command among those of its cause. Like an `id`, it must never change
+        To reject the command, raise an exception in `function`. `decide` re-raises the exception once the leader has
+        confirmed that the state was current.
 
-        Raises `TooManyConflicts` after twenty attempts, `OperationTimedOut` if the node lags behind the leader for
-        `operation_timeout`, and the errors of `load`, `EventTypes.encode` and `Connection.append`. In the function of
-        another command, it raises `RuntimeError` if the two would wait for each other. After `OutcomeUnknown`, and if
-        you cancel it, the events may have been written or may still be: call it again with the same `id` or `cause`.
+        - `id`: makes the command idempotent in this stream, for as long as its events can be read. A later command with
+          the same id is a duplicate: it returns the stored events with `is_repeat` set, and does not call `function`. A
+          command that stored no events, such as a rejected command, is run again.
+        - `expected`: the event number that your user last saw, NO_STREAM or STREAM_EXISTS. A mismatch raises
+          `WrongExpectedVersion`, unless the command is a duplicate.
+        - `metadata`: a JSON value that is stored with each event. If you pass `cause`, or if the `Aggregates` has a
+          `metadata` function, the value must be a dict. Its keys override the keys from those two sources.
+        - `cause`: the event that triggered this command. The new events get `$causationId` and `$correlationId`.
+          Without an `id`, the command is idempotent for each combination of `cause` and `purpose` in this stream.
+        - `purpose`: a name that distinguishes this command from other commands with the same cause. Like an `id`, the
+          name must never change.
+
+        This method raises the following errors:
+
+        - `TooManyConflicts` after 20 attempts.
+        - `OperationTimedOut` if the connected node lags behind the leader for `operation_timeout`.
+        - `RuntimeError` if you call `decide` in the function of another command, and the two commands would deadlock.
+        - The errors of `load`, `EventTypes.encode` and `Connection.append`.
+
+        After `OutcomeUnknown` or cancellation, the events may have been written, or may still be written later. Call
+        `decide` again with the same `id` or `cause`.
         """
         streams = {validation.check_stream(stream): self}
         command = _Command(identify(id, cause, purpose), check_expected(expected), metadata, cause)
@@ -222,18 +244,22 @@ class Aggregates(Generic[S, E]):
         cause: RecordedEvent | None = None,
         purpose: str | None = None,
     ) -> Sequence[Decision[Any, Any]]:
-        """Decide for a stream together with others, all or nothing, and return a result for each.
+        """Run a command against several streams atomically, and return a `Decision` for each stream.
 
-        `others` has pairs of an `Aggregates` of the same connection and a stream. `function` gets the state of each
-        stream as an argument, and returns a list of events for each: `return [Withdrawn(30)], [Deposited(30)]`. They
-        are stored only if no stream has changed, including those whose list is empty.
+        `others` is a list of `(aggregates, stream)` pairs. Each `Aggregates` must use the same connection as this one.
+        `function` receives one state argument per stream, and returns one list of events per stream:
+        `return [Withdrawn(30)], [Deposited(30)]`. The events are stored only if none of the streams has changed,
+        including the streams whose list is empty.
 
-        The arguments, promises and errors are those of `decide`, and `expected` is for `stream`. The command is a
-        repeat if any stream has its events. So in a loop over recipients with one `cause`, put the recipient into
-        `purpose`. To confirm a refusal, it needs the right to write each stream.
+        The other arguments, the guarantees and the errors are the same as for `decide`. `expected` applies to `stream`.
 
-        It needs gRPC and a server from 26.0.3, or raises `Unsupported` before the function runs. Names, types and
-        metadata have the limits of `Connection.append_atomically`.
+        The command is a duplicate if any of its streams already contains its events. If you loop over several
+        recipients with the same `cause`, include the recipient in `purpose`.
+
+        Confirming a rejected command requires write permission on every stream. Stream names, event types and metadata
+        have the same limits as in `Connection.append_atomically`.
+
+        Requires gRPC and server version 26.0.3 or later. Otherwise, raises `Unsupported` before `function` is called.
         """
         streams = self._check_streams(stream, others)
         command = _Command(identify(id, cause, purpose), check_expected(expected), metadata, cause)
@@ -251,7 +277,9 @@ class Aggregates(Generic[S, E]):
                 refuse("each of others", "a pair of an Aggregates and a stream, as in (accounts, 'account-ben')", pair)
             kind, name = pair
             if kind._conn._engine is not self._conn._engine:
-                raise InvalidArgument(f"others: the Aggregates of stream {name!r} has another connection; use one")
+                raise InvalidArgument(
+                    f"others: the Aggregates of stream {name!r} has another connection; use the same connection for all"
+                )
             if validation.check_stream(name) in streams:
                 raise InvalidArgument(f"others: stream {name!r} is given twice; use decide for a single stream")
             streams[name] = kind

@@ -19,11 +19,12 @@ E = TypeVar("E")
 class EventTypes(Generic[E]):
     """Maps stored type names to dataclasses or pydantic models: `EventTypes(Deposited, Withdrawn)`.
 
-    Each of `classes` is stored under its own name; `add` gives other names. `ignore` has the names of types that this
-    program has no use for. `Aggregates` and `Handlers` take this object. It needs the extra `pydantic`.
+    Events of each class in `classes` are stored under the name of the class. Use `add` to choose a different name.
+    `ignore` lists the type names that your program does not need. Pass the object to `Aggregates` and `Handlers`.
+    Requires the `pydantic` extra.
 
-    For a type checker, annotate it with the union of the classes, as in `types: EventTypes[Deposited | Withdrawn]`.
-    A union also stands for its members: `EventTypes(Deposited | Withdrawn)`.
+    For type checking, annotate the object with the union of its classes: `types: EventTypes[Deposited | Withdrawn]`.
+    You can also pass a union instead of its members: `EventTypes(Deposited | Withdrawn)`.
     """
 
     def __init__(self, *classes: type[E] | UnionType, ignore: Iterable[str] = ()) -> None:
@@ -50,11 +51,14 @@ class EventTypes(Generic[E]):
         name: str | None = None,
         older: Mapping[str, Callable[[Any], object] | None] | None = None,
     ) -> None:
-        """Add a class, which is stored as `name`, by default its own.
+        """Register a class under the type name `name`, which defaults to the name of the class.
 
-        `older` has further names that are read as this class. Each has a function that gets the parsed JSON of such an
-        event and returns that of today's class, or None if the JSON fits as it is. Raises `InvalidArgument` if the
-        class or one of the names was added before, or a name is ignored.
+        `older` lists previous type names that are also decoded as this class. It maps each name to an upcast function,
+        which receives the parsed JSON of the old event and returns the JSON for the current class. Use None instead of
+        a function if the JSON needs no conversion.
+
+        Raises `InvalidArgument` if the class or one of the names is already registered, or if one of the names is
+        ignored.
         """
         converter("cls", cls)
         if cls in self._names:
@@ -72,16 +76,20 @@ class EventTypes(Generic[E]):
         self._by_name |= {each: (cls, upgrade) for each, upgrade in upgrades.items()}
 
     def names(self, cls: type) -> tuple[str, ...]:
-        """Return the name under which a class is stored, and then its older names. Raises `InvalidArgument`."""
+        """Return the type name under which a class is stored, followed by its older names.
+
+        Raises `InvalidArgument` if the class is not registered.
+        """
         if cls not in self._names:
             raise InvalidArgument(f"{cls.__name__} is not among the classes of {self!r}; add it there")
         return self._names[cls]
 
     def encode(self, body: E, metadata: object = None, *, id: UUID | None = None) -> NewEvent:
-        """Return an event to append, as `NewEvent.of` does, with the stored name of the body's class.
+        """Convert `body` to a `NewEvent`, like `NewEvent.of`, using the type name registered for its class.
 
-        Raises `InvalidArgument` also for a class that was not added, and for a body that `decode` would refuse or
-        return with other values. To find that out it reads the JSON back, which runs the validators of the class.
+        In addition to the errors of `NewEvent.of`, raises `InvalidArgument` if the class is not registered, or if
+        `decode` would reject the event or return different values. To check this, `encode` parses the JSON again, which
+        runs the validators of the class.
         """
         if isinstance(body, type):
             raise InvalidArgument(f"body must be an instance, not the class {body.__name__}")
@@ -91,15 +99,23 @@ class EventTypes(Generic[E]):
         return event
 
     def decode(self, event: RecordedEvent) -> E | None:
-        """Return the body of an event, upgraded if it has an older name. None if its type is ignored.
+        """Return the body of an event, or None if its type is ignored.
 
-        An event without data is read as `{}`. Raises `UnknownEventType`, and `UnreadableEvent` if the data does not fit
-        the class or an upgrade raises `ValueError`. Other errors of an upgrade get a note that names the event.
+        An event with an older type name is upcast. An event without data is decoded as `{}`.
 
-        Override it for an upgrade that needs the event's time or metadata, or for a pattern of type names. Commands
-        call it for every event. `Handlers` call it for the names of classes that have a function, and for names that
-        were not added or ignored and do not begin with `$`. They choose the function by the class of the result. If it
-        raises for a name that is not `in` this object, they treat the event as unknown, unless `event.parse` raised.
+        Raises `UnknownEventType` if the type name is not registered. Raises `UnreadableEvent` if the data does not
+        match the class, or if an upcast function raises `ValueError`. Any other exception from an upcast function
+        propagates, with a note that identifies the event.
+
+        Override this method if an upcast needs the event's time or metadata, or to match type names by a pattern. The
+        method is called as follows:
+
+        - Commands call `decode` for every event.
+        - `Handlers` calls `decode` for the type names of classes that have a handler. It also calls `decode` for names
+          that are neither registered nor ignored, unless they begin with `$`. The class of the result selects the
+          handler.
+        - If `decode` raises an exception for a name that is not `in` this object, `Handlers` treats the event as
+          unknown, unless the exception came from `event.parse`.
         """
         if event.type in self._ignored:
             return None

@@ -39,14 +39,16 @@ def identify(id: str | UUID | None, cause: RecordedEvent | None, purpose: str | 
         refuse("cause", "an event that you have read, not its body or id", type(cause))
     if cause is not None and cause.type == LINK_TYPE:
         raise InvalidArgument(
-            f"cause: event {cause.number} of stream {cause.stream!r} is a link, not the event that it names; read with "
-            "resolve_links=True, and skip links to events that are gone"
+            f"cause: event {cause.number} of stream {cause.stream!r} is a link, not the event that it points to; "
+            "read with resolve_links=True, and skip links to deleted events"
         )
     if id is None and cause is not None:
         utf8_size("purpose", purpose or "")
         return cause.stream, str(cause.id), purpose or ""
     if purpose is not None:
-        raise InvalidArgument(f"purpose={purpose!r} needs cause=, and no id=, which alone decides about repeats")
+        raise InvalidArgument(
+            f"purpose={purpose!r} needs cause=, and no id=: if you pass id=, only the id is used to detect duplicates"
+        )
     text = str(uuid4() if id is None else id)
     utf8_size("id", text)
     return (text,)

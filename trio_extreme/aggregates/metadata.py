@@ -23,7 +23,7 @@ def merge_metadata(own: object, shared: object, cause: RecordedEvent | None) -> 
     if isinstance(correlation := merged[CORRELATION], dict | list | tuple):
         raise InvalidArgument(
             f"metadata: {CORRELATION} must be a string, not a {type(correlation).__name__}, which would stop the "
-            "server's projection $by_correlation_id for good"
+            "server's projection $by_correlation_id permanently"
         )
     # PINNED_BY_CORRELATION stops looking at the end of the first nested object.
     return {CORRELATION: correlation} | merged

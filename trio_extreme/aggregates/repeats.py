@@ -36,8 +36,8 @@ class RepeatWarnings:
             self._unnamed.add(cause.type)
             logger.warning(
                 "stream %s already has events that were caused by event %d of stream %r, so the command was not run. "
-                "That is right if the event was delivered again. If two commands for one stream have this cause, give "
-                "the second a purpose= (further causes of type %r are not logged)",
+                "This is expected if the event was redelivered. If two different commands for one stream have this "
+                "cause, give the second a purpose= (further causes of type %r are not logged)",
                 streams,
                 cause.number,
                 cause.stream,

@@ -59,9 +59,9 @@ class StallWatch:
 def _warn(turn: Turn) -> None:
     cause = turn.step.value
     if streams := sorted({each.streams for each in turn.nested if each.step is Step.QUEUE}):
-        cause += f", whose own commands wait for the turn of {', '.join(streams)}"
+        cause += f", whose own commands wait for the lock on {', '.join(streams)}"
     logger.warning(
-        "a call has had the turn of stream %s for %.0f s, and waits for %s; calls that wait behind it: %d",
+        "a command has held the lock on stream %s for %.0f s, and waits for %s; calls that wait behind it: %d",
         turn.streams,
         turn.reminder.waited,
         cause,

@@ -30,7 +30,7 @@ _deciding: ContextVar[Turn | None] = ContextVar("deciding", default=None)
 class Step(Enum):
     """The thing that a call waits for. The values are the words for the log."""
 
-    QUEUE = "its turn"
+    QUEUE = "the stream's lock"
     SERVER = "the server to come back"
     READ = "the events of the stream"
     LAG = "a node that lags behind the leader"

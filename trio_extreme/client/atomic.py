@@ -105,7 +105,7 @@ class AtomicAppend:
         if numbers := lookup.numbers_of(ids):
             return numbers[1]  # noqa: ASYNC910 - a page was read
         msg = f"the append was written, but no answer came, and stream {part.stream!r} does not show its event numbers"
-        raise OutcomeUnknown(f"{msg}; do not repeat it", self._operation.event_ids) from problem
+        raise OutcomeUnknown(f"{msg}; do not retry the append", self._operation.event_ids) from problem
 
 
 def plan_atomic_append(appends: Iterable[NewAppend], checks: Mapping[str, int] | None) -> AppendAtomically:
@@ -119,7 +119,9 @@ def plan_atomic_append(appends: Iterable[NewAppend], checks: Mapping[str, int] |
     check_names([*(part.stream for part in parts), *checked])
     ids = [event.id_bytes for part in parts for event in part.events]
     if len(set(ids)) < len(ids):
-        raise InvalidArgument("events: two have the same id, so a server would refuse a retry; give each its own")
+        raise InvalidArgument(
+            "events: two have the same id, so a server would reject a retry; give each event a unique id"
+        )
     return AppendAtomically(parts, {stream: expected for stream, expected in checked.items() if expected != ANY})
 
 
@@ -140,7 +142,7 @@ def check_names(streams: Sequence[str]) -> None:
         key = "".join(map(_capital, stream.translate(_NEW_CAPITALS)))
         if seen.get(key) == stream:
             raise InvalidArgument(
-                f"stream {stream!r} is given twice; put all its events into one NewAppend, and no check"
+                f"stream {stream!r} is given twice; put all its events into one NewAppend, and omit it from `checks`"
             )
         if key in seen:
             msg = f"streams {seen[key]!r} and {stream!r} differ only in case, which servers confuse in an atomic append"

@@ -58,8 +58,8 @@ def _warn_of_filter(create: CreateGroup) -> None:
     if create.filter is not None:
         logger.warning(
             "group %r of $all has a filter, so the server can lose its waiting events at a restart, an election or an"
-            " update; to get every event, use a Listener with the filter; a group without a filter, or on a stream such"
-            " as $ce-order, loses one only if the event at its checkpoint is gone",
+            " update. To receive every event, use a Listener with the filter. A group without a filter, or on a stream"
+            " such as $ce-order, loses an event only if the event at its checkpoint no longer exists",
             create.group,
         )
 

@@ -57,11 +57,16 @@ def check_start_of_group(stream: str, start: object) -> None:
 def check_filter_of_group(stream: str, filter: Filter) -> Filter:
     check_filter(filter)
     if stream != ALL:
-        refuse("filter", f"None for a group on stream {stream!r}", filter, "only groups on $all have one")
+        refuse("filter", f"None for a group on stream {stream!r}", filter, "only groups on $all can have a filter")
     if filter.by == "index":
-        refuse("filter", "one by stream or by type", filter, "a group on an index would get no events")
+        refuse("filter", "a filter by stream or by type", filter, "a group on an index would get no events")
     if any("," in prefix for prefix in filter.prefixes):
-        refuse("filter", "without a comma in a prefix", filter, "servers split it when they restart, so use regex=")
+        refuse(
+            "filter",
+            "without a comma in a prefix",
+            filter,
+            "servers split the prefix at the comma when they restart, so use regex=",
+        )
     return filter
 
 
@@ -145,7 +150,7 @@ def check_position(argument: str, position: object, wanted: str) -> Position:
         for number in (position.commit, position.prepare)
     ):
         remedy = explain_no_position(str(position)) if isinstance(position, Position) else ""
-        refuse(argument, wanted, position, remedy or "Position.parse() reads its text")
+        refuse(argument, wanted, position, remedy or "use Position.parse() to convert a string")
     return position
 
 

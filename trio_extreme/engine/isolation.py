@@ -93,7 +93,7 @@ class IsolationWatch:
         if self._nodes.is_cluster:
             remedy = "no other node with a leader can be reached"
         elif self._node is None:
-            remedy = "connect with the addresses of all nodes, so that the connection can move"
+            remedy = "connect with the addresses of all nodes, so that the connection can switch to another node"
         else:
             remedy = f"{self._settings.address} cannot be reached either"
         logger.warning(

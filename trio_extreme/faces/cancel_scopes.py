@@ -31,12 +31,13 @@ class Cancelled(BaseException):
 
 
 class CancelScope:
-    """A `with` block that any thread or signal handler can end: `with blocking.CancelScope() as scope`.
+    """A `with` block that any thread or signal handler can cancel: `with blocking.CancelScope() as scope`.
 
-    After `cancel`, the call of this library that the block waits for is cancelled, and so is each later one. The
-    program continues after the block. Other code, also that of a handler, runs on until it makes such a call.
+    `cancel` cancels the call to this library that the block is waiting for, and every later call in the block.
+    Execution then continues after the block. Other code, including a handler, keeps running until it calls this
+    library.
 
-    Never `yield` inside the block: the scope would also cancel the calls of the generator's consumer.
+    Never `yield` inside the block: the scope would also cancel the calls made by the generator's consumer.
     """
 
     def __init__(self) -> None:
@@ -48,23 +49,23 @@ class CancelScope:
 
     @property
     def cancel_called(self) -> bool:
-        """True if it was cancelled, or its time is over."""
+        """True if `cancel` was called or the deadline has passed."""
         return self._cancel_called or now() >= self._deadline
 
     @property
     def cancelled_caught(self) -> bool:
-        """True if a cancelled call has ended the block."""
+        """True if the block exited because this scope cancelled a call."""
         return self._cancelled_caught
 
     def cancel(self) -> None:
-        """Cancel the block, even before it is entered."""
+        """Cancel the block. You can call this method before the block is entered."""
         self._cancel_called = True
         for wake in self._wakers.copy():
             wake()
 
     def __enter__(self) -> Self:
         if self._was_entered:
-            raise RuntimeError("a CancelScope can be entered once; make another")
+            raise RuntimeError("a CancelScope can be entered once; create a new CancelScope")
         self._was_entered = True
         current_scopes.set((*_active(current_scopes.get()), self))
         # Last, and after all calls: if a signal handler raises here, the block is never left.
@@ -111,7 +112,7 @@ class Surrounding:
 
 
 def move_on_after(seconds: float) -> CancelScope:
-    """Return a `CancelScope` that is cancelled after this many seconds."""
+    """Return a `CancelScope` that is cancelled automatically after `seconds` seconds."""
     if not isinstance(seconds, int | float) or isnan(seconds) or seconds < 0:
         refuse("seconds", "a number, 0 or more", seconds)
     scope = CancelScope()
@@ -121,7 +122,7 @@ def move_on_after(seconds: float) -> CancelScope:
 
 @contextmanager
 def fail_after(seconds: float) -> Iterator[CancelScope]:
-    """Like `move_on_after`, but the block raises `TimeoutError` if it was cancelled."""
+    """Like `move_on_after`, but raise `TimeoutError` if the block exits because the scope cancelled a call."""
     with move_on_after(seconds) as scope:
         yield scope
     if scope.cancelled_caught:

@@ -83,7 +83,7 @@ class _AsyncBlock(Block):
 
 class _AsyncRoot(Root):
     async def close(self) -> None:
-        """Close it, as the end of its block does."""
+        """Close the connection or `Admin`. This has the same effect as exiting its block."""
         await self._leave(None)
 
 
@@ -107,7 +107,7 @@ class _BlockingBlock(Block):
 
 class _BlockingRoot(Root):
     def close(self) -> None:
-        """Close it, as the end of its block does."""
+        """Close the connection or `Admin`. This has the same effect as exiting its block."""
         ThreadCall.complete(self._leave(None))
 
 

@@ -25,10 +25,11 @@ _BLOCKING_WORDS = {
     r"\basync iterator\b": "iterator",
     r"returns(\s+)nothing awaitable": r"is\1async",
     r"\bcoroutine function\b": "function",
-    r"The function may be async\. It": "The function",
+    r"\s+`function`\s+may\s+be\s+async\.": "",
     # A thread does not inherit context variables, as a task does.
-    r"in tasks(\s+)that such a function has started\. ": (
-        r"in threads\1to which such a function has passed its context, as with `contextvars.copy_context().run`.\1"
+    r"in tasks started by that function\.(?=\n\n( *))": (
+        r"in threads to which that function has passed its context, for example with\n"
+        r"\1`contextvars.copy_context().run`."
     ),
     r" Other tasks run whenever a list is\s+fetched, and after `TURN` seconds of a loop whose body never waits\.": "",
     r"\btask(s?)\b": r"thread\1",

@@ -98,7 +98,7 @@ class OnConnection(Lasting):
     def __init__(self, conn: Any, *args: Any, **options: Any) -> None:
         if not isinstance(conn, self._faces[Connection]):
             kind = f"{type(conn).__module__}.{type(conn).__name__}"
-            raise InvalidArgument(f"conn must come from {self._call.module}.open_connection, not be a {kind}")
+            raise InvalidArgument(f"conn must come from {self._call.module}.open_connection, but is a {kind}")
 
         def make(home: Home) -> Any:
             arguments = [conn._bind()[1], *args]  # noqa: SLF001 - another of the same class

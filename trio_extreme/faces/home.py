@@ -54,8 +54,8 @@ class Home(Job):
     def check_process(self) -> None:
         if self.thread.is_inherited:
             raise ConnectionClosed(
-                "this belongs to the process that has forked: ask the connection for another subscription, reader or "
-                "transaction"
+                "this object belongs to the process that has forked, and cannot be used in the child: create a new "
+                "subscription, reader or transaction from the connection"
             )
 
     def error(self) -> Exception:

@@ -59,5 +59,5 @@ class Keeper:
 def _close_dropped(home: Home, name: str) -> None:
     if not home.thread.is_inherited and not home.has_failed and home.stage is not Stage.UNUSED:
         home.thread.post(home.begin_closing)
-        message = f"unclosed {name}: call close(), use it in a block, or keep one for the whole program"
+        message = f"unclosed {name}: call close(), use it as a context manager, or keep one for the whole program"
         warnings.warn(message, ResourceWarning, stacklevel=1)

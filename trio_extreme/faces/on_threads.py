@@ -70,8 +70,8 @@ class ThreadCall(Call):
     async def wait(self) -> Any:
         if self.home.thread.is_current:
             raise RuntimeError(
-                "the connection cannot be used by a function that runs in its own thread, such as evolve or key: "
-                "use it in a handler or a decision"
+                "the connection cannot be used by a function that runs in its own thread (the connection's background "
+                "thread), such as evolve or key: use the connection in a handler or a decision function"
             )
         if sys.is_finalizing():
             raise ConnectionClosed("the program is ending, and Python has stopped the connection's thread")

@@ -198,7 +198,7 @@ class GroupSource(PersistentSubscription):
             if waiting.cancelled_caught:
                 logger.warning(
                     "%s: the last acks may not have been sent within %g s (close_timeout); if the program ends "
-                    "before they are, their events come again",
+                    "before they are sent, the events will be redelivered",
                     self._name,
                     seconds,
                 )

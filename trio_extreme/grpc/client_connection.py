@@ -372,7 +372,7 @@ class ClientConnection:
         if self._lacks_alpn():
             evidence = f"it did not choose h2 in the TLS handshake (ALPN), and {evidence}"
         return NoHttp2(
-            f"the peer does not speak HTTP/2, which gRPC needs: {evidence}. If it is a proxy, turn on HTTP/2 for this "
+            f"the peer does not speak HTTP/2, which gRPC needs: {evidence}. If it is a proxy, enable HTTP/2 for this "
             "port; if it is a server before 20.6, use its TCP port with eventstore://"
         )
 
@@ -396,7 +396,7 @@ class ClientConnection:
             return NoHttp2(f"{self._no_http2(reason)}; {TCP_PORT_HINT}")
         if isinstance(self._stream, trio.SSLStream):
             return ChannelLost(reason)
-        causes = "a port with TLS, or a load balancer without a server"
+        causes = "this may be a port with TLS, or a load balancer without a server"
         return ChannelLost(f"{reason} before HTTP/2 began: {causes}; {TCP_PORT_HINT}")
 
     def _fail(self, error: ChannelLost) -> None:
@@ -502,7 +502,7 @@ class ClientConnection:
         self._unblock()
 
     def _on_push_promise(self, _flags: int, _stream_id: int, _payload: bytes) -> None:
-        raise BrokenRule("it pushes, although that is turned off")
+        raise BrokenRule("it uses server push, although push is disabled")
 
     def _on_ping(self, flags: int, _stream_id: int, payload: bytes) -> None:
         if flags & frames.ACK:

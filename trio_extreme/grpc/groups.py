@@ -53,7 +53,9 @@ async def change_group(exchange: Exchange, change: ChangeGroup) -> bool:
         return True
     if await group_exists(exchange, change.stream, change.group) in (None, isinstance(change, CreateGroup)):
         return change.conflict("")
-    raise change.failed("it cannot give its reason for such a name; probably it does not accept the settings")
+    raise change.failed(
+        "it cannot report the reason if a name is not printable ASCII; it probably rejects the settings"
+    )
 
 
 async def compare_info(exchange: Exchange, compare: CompareInfo) -> bool | None:

@@ -88,7 +88,8 @@ class Joins:
                 raise self._full
             del times[0]
             if not times:
-                raise RetryLater(OperationTimedOut(f"no join was answered within {JOIN_LIFE:g} s"), executed=False)
+                msg = f"no request to join the group was answered within {JOIN_LIFE:g} s"
+                raise RetryLater(OperationTimedOut(msg), executed=False)
             # Joins must not pile up before a frozen server.
             await session.watch.confirm()
             if not self._changed.is_set():

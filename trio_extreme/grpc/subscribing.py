@@ -111,7 +111,9 @@ class Feed:
             if not await self._follow_call(began + MIN_STAY):
                 exchange.close(call)
                 continue
-            error = self._error or (call.error if call.is_done else CallCut("it is unanswered, or its connection ends"))
+            error = self._error or (
+                call.error if call.is_done else CallCut("the call got no response, or its connection is closing")
+            )
             exchange.close(call)
             if error is None:
                 return

@@ -10,7 +10,7 @@ from trio_extreme.model.values import ANY
 
 
 class NewAppend(NamedTuple):
-    """The arguments of one `append`, for the methods that take several."""
+    """The arguments of one `append` call, for `append_many` and `append_atomically`."""
 
     stream: str
     events: NewEvent | Iterable[NewEvent]

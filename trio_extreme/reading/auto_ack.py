@@ -51,7 +51,7 @@ def can_auto_ack() -> bool:
             pass
     logger.warning(
         "auto_ack cannot tell with Trio %s whether the work on an event was cancelled, so it acks nothing and events"
-        " come again: call `await events.ack(event)`, upgrade trio-extreme, or install an older Trio",
+        " are redelivered: call `await events.ack(event)`, upgrade trio-extreme, or install an older Trio",
         trio.__version__,
     )
     return False

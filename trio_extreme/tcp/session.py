@@ -318,9 +318,7 @@ class TcpSession(Session):
     def _protocol_hint(self) -> str:
         """Guess the peer's protocol from its first bytes."""
         if self._first_bytes.startswith(b"HTTP/"):
-            return (
-                "; it speaks HTTP, so this is the port of the web interface; the TCP port is another, 1113 by default"
-            )
+            return "; it speaks HTTP, so this is the port of the web interface; use the TCP port, 1113 by default"
         if self._first_bytes.startswith((_TLS_ALERT, _TLS_HANDSHAKE)):
             remedy = spelling_of(self.settings).tls(on=True)
             return f"; it speaks TLS, but the connection was opened without TLS: set {remedy}"

@@ -179,13 +179,13 @@ class BodyCheck:
         if Hook.USERS_SERIALIZER in hooks:
             return None
         if isinstance(value, float):
-            return _Problem("{} is not a finite number, and JSON has no others")
+            return _Problem("{} is not a finite number, and JSON supports only finite numbers")
         if isinstance(value, _COLLECTIONS):
             return self._check_items(repeat(UNTYPED), value, hooks)
         if isinstance(value, dict):
             return self._check_items(repeat(UNTYPED), chain(value, value.values()), hooks)
         if hasattr(type(value), "get_secret_value") and _MASK in self._data:
-            return _Problem("{} is a secret, of which only stars would be stored; use str, or a serializer")
+            return _Problem("{} is a secret, so only asterisks would be stored; use str, or a serializer")
         if not is_body(value):
             return None
         shape = self._shape_of(type(value))

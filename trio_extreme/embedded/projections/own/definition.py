@@ -164,7 +164,7 @@ def read_definition(store: Store, name: str) -> Definition | None:
 def _parse_definition(document: dict[str, Any], number: int) -> Definition:
     user, query, epoch = document["runAs"], document["query"], document["epoch"]
     if not (isinstance(query, str) and isinstance(epoch, int)):
-        raise TypeError("the query is a text, and the epoch a number")
+        raise TypeError("the query must be a string, and the epoch an integer")
     return Definition(
         query,
         SYSTEM if user == {"name": _SYSTEM_NAME} else Identity(str(user["name"]), frozenset(map(str, user["roles"]))),
