@@ -150,7 +150,7 @@ async def test_two_stores_on_one_file_cannot_hold_the_same_name(make, path):
     ("make", "complaint", "contents"),
     [
         (in_file, "not a file of checkpoints", [b"", b"{", b"[]", b'{"people": 41}', b"\xff", b"[" * 100_000]),
-        (in_sqlite, "no SQLite database", [b"no database at all" * 100, b"SQLite format 3\0" + b"\xff" * 5000]),
+        (in_sqlite, "not an SQLite database", [b"no database at all" * 100, b"SQLite format 3\0" + b"\xff" * 5000]),
     ],
 )
 async def test_a_damaged_file_is_reported_and_not_touched(make, complaint, contents, path):

@@ -266,7 +266,9 @@ async def test_a_listener_without_partitions_neither_runs_nor_rebuilds_beside_th
 async def test_another_key_is_refused_until_a_replica_with_the_former_one_has_levelled(shop):
     await leave_uneven(shop)
     new = shop.listener(key=lambda event: event.stream[::-1], key_version=2)
-    with pytest.raises(CheckpointError, match=r"key_version='stream.2', which are at different places.*partitions=1"):
+    with pytest.raises(
+        CheckpointError, match=r"key_version='stream.2', which are at different checkpoints.*partitions=1"
+    ):
         await new.run()
     stuck = Stuck()
     async with trio.open_nursery() as nursery:
@@ -421,7 +423,7 @@ async def test_a_role_that_owns_nothing_and_has_few_connections_is_enough(shop, 
     await shop.write()
     async with running(listener := shop.listener(handle, checkpoints=store, partitions=8)):
         await shop.check(listener)
-    assert "a further connection, and goes on with fewer" in caplog.text
+    assert "an extra connection, and continues with fewer" in caplog.text
 
 
 @long

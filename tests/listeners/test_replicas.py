@@ -57,7 +57,7 @@ async def test_one_replica_works_and_the_other_takes_over(conn, model):
             assert (status.state, status.place, status.handled) == (ListenerState.WAITING, 19, 0)
             assert await second.pause() == 19
             second.resume()
-            with pytest.raises(trio.BusyResourceError, match="is waiting; patch the replica that works"):
+            with pytest.raises(trio.BusyResourceError, match=r"is waiting; call patch\(\) on the active replica"):
                 await second.patch(model.insert)
         await second.reached(await conn.append("people", new_events(5)))
         assert (first.status.handled, second.status.handled) == (20, 5)

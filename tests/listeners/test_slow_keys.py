@@ -78,7 +78,7 @@ async def test_at_the_limit_of_events_a_warning_names_the_one_that_holds_it(conn
         await trio.sleep(62)
         assert len(seen.checkpoints) == most - 1
         assert "for <Event people/0 happened>, which holds up all other events" in caplog.text
-        assert f"no more than {most:,} events or 32 MiB" in caplog.text
+        assert f"reads at most {most:,} events or 32 MiB" in caplog.text
         await seen.wait_for(most // 10 * 11)
         await trio.sleep(2)
         assert listener.status.stalled_since is None

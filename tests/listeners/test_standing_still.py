@@ -358,7 +358,7 @@ async def test_a_waiting_replica_names_one_that_has_the_name_and_does_not_work(c
         assert logged() == []
         await conn.append("people", new_events(1))
         await trio.sleep(63)
-    assert logged() == ["listener 'people' has waited 60 s for the replica that has the name to get past checkpoint 0"]
+    assert logged() == ["listener 'people' has waited 60 s for the active replica to get past checkpoint 0"]
 
 
 async def test_a_patch_is_logged_only_if_it_stands_still(conn, logged, seen):

@@ -16,11 +16,11 @@ _held: set[tuple[Hashable, str]] = set()
 
 
 class DatabaseUnavailable(CheckpointError):
-    """The database cannot be used at the moment. A listener waits, and then continues from the stored checkpoint."""
+    """The database is temporarily unavailable. A listener waits for it, then resumes from the stored checkpoint."""
 
 
 class CheckpointMoved(CheckpointError):
-    """The stored checkpoint is not the one that this listener saw last, so its transaction was rolled back."""
+    """The stored checkpoint has changed since this listener last saw it, so the transaction was rolled back."""
 
     @classmethod
     def of(cls, name: str, store: object) -> Self:
@@ -32,29 +32,33 @@ class CheckpointMoved(CheckpointError):
 
 
 class Checkpoints(ABC):
-    """A store of checkpoints. It can serve many listeners, each with a name of its own.
+    """The base class of checkpoint stores. One store can serve many listeners, each under its own name.
 
-    Your own store needs `load` and `store`. `trio_extreme.testing.check_checkpoints` tests whether it does what
-    listeners need, and `trio_extreme.checkpoints.run_blocking` runs functions that block.
+    To write your own store, implement `load` and `store`. Test it with `trio_extreme.testing.check_checkpoints`, which
+    checks the behaviour that listeners rely on. Use `trio_extreme.checkpoints.run_blocking` to call blocking functions.
     """
 
     @abstractmethod
     async def load(self, name: str) -> str | None:
-        """Return the text that was stored last under this name, or None. Raises `CheckpointError` if it is damaged."""
+        """Return the checkpoint text last stored under `name`, or None.
+
+        Raises `CheckpointError` if the stored data is damaged.
+        """
 
     @abstractmethod
     async def store(self, name: str, checkpoint: str) -> None:
-        """Replace what is stored under this name.
+        """Store `checkpoint` under `name`, replacing the previous checkpoint.
 
-        Only the holder of the name calls it. If it is cancelled or fails, either the old or the new checkpoint must
-        remain.
+        Only the listener that has reserved the name calls this method. If the call is cancelled or fails, either the
+        old or the new checkpoint must remain.
         """
 
     @asynccontextmanager
     async def hold(self, name: str) -> AsyncIterator[None]:
-        """Reserve the name, as a listener does while it runs. Raises `CheckpointError` if another listener has it.
+        """Reserve `name` for the duration of the block. A listener reserves its name while it runs.
 
-        Unless a store overrides this, it knows only the listeners that use this very object.
+        Raises `CheckpointError` if another listener has reserved the name. The default implementation detects only
+        listeners that use the same store object.
         """
         async with self._stand_by(name) as try_hold:
             if not await try_hold():
@@ -65,9 +69,9 @@ class Checkpoints(ABC):
     def stand_by(self, name: str) -> AbstractAsyncContextManager[Callable[[], Awaitable[bool]]]:
         """Return the context manager that a listener with `standby=True` uses instead of `hold`.
 
-        Its value is a coroutine function that returns True if it could reserve the name against all processes. The
-        listener calls it until it does, and has the name until the block ends. Raises `InvalidArgument` unless a store
-        overrides this.
+        The context manager yields a coroutine function that tries to reserve `name` across all processes, and returns
+        True on success. The listener calls that function until it succeeds, and is then the active replica until the
+        block exits. The default implementation raises `InvalidArgument`.
         """
         raise InvalidArgument(
             f"standby=True needs a store that can lock {name!r} against other processes, and {type(self).__name__} "
@@ -107,7 +111,10 @@ class Checkpoints(ABC):
 
 
 class MemoryCheckpoints(Checkpoints):
-    """A store that is lost when the process ends: for tests, and for listeners that always start from the beginning."""
+    """A checkpoint store in memory, for tests and for listeners that always start from the beginning.
+
+    The checkpoints are lost when the process exits.
+    """
 
     def __init__(self) -> None:
         self._texts: dict[str, str] = {}
@@ -116,18 +123,18 @@ class MemoryCheckpoints(Checkpoints):
         return f"<MemoryCheckpoints of {len(self._texts)} names>"
 
     async def load(self, name: str) -> str | None:
-        """Return the text that was stored last under this name, or None."""
+        """Return the checkpoint text last stored under `name`, or None."""
         await trio.lowlevel.checkpoint()
         return self._texts.get(name)
 
     async def store(self, name: str, checkpoint: str) -> None:
-        """Keep this text."""
+        """Store `checkpoint` under `name`, in memory."""
         # Listeners store after each event and let other tasks run by themselves.
         await trio.lowlevel.checkpoint_if_cancelled()
         self._texts[name] = checkpoint
 
     def stand_by(self, name: str) -> AbstractAsyncContextManager[Callable[[], Awaitable[bool]]]:
-        """Wait for the other listeners that use this object."""
+        """Return a context manager with which a standby waits for other listeners that use this store object."""
         return self._stand_by(name)
 
 

@@ -11,16 +11,19 @@ __all__ = ["DjangoCheckpoints"]
 
 
 class DjangoCheckpoints(DriverStore[Any]):
-    """A store for the handlers of a `blocking.Listener` that write through Django. Each event counts exactly once.
+    """A checkpoint store for handlers of a `blocking.Listener` that write through Django.
 
-    The handler is `handle(event, db)`, and runs in `transaction.atomic(using)`. Models find that transaction by
-    themselves; `db` is Django's connection, for raw SQL. The thread's other connections are closed as between
-    requests. Functions given to `transaction.on_commit` run after the commit, with the thread's own connection. If one
-    raises, those of the other events still run, and then the listener ends with `CheckpointError`.
+    Each event is applied exactly once. The handler is called as `handle(event, db)` inside `transaction.atomic(using)`.
+    Models use that transaction automatically. `db` is Django's connection, for raw SQL. The thread's other connections
+    are closed by the rules that Django applies between requests.
 
-    Each listener has one connection of its own, with the settings of the alias, and never from its pool. On PostgreSQL
-    it has the table, the lock and the promises of `PostgresCheckpoints`, and `schema`, `timeout` and `pool_size` mean
-    the same. On other databases there is no lock.
+    Functions registered with `transaction.on_commit` run after the commit, with the thread's own connection. If such a
+    function raises an exception, the functions of the other events still run, and then the listener fails with
+    `CheckpointError`.
+
+    Each listener opens one dedicated connection with the settings of the alias `using`. That connection never comes
+    from the alias's pool. On PostgreSQL, the store has the same table, lock and guarantees as `PostgresCheckpoints`,
+    and `schema`, `timeout` and `pool_size` have the same meaning. On other databases, the store takes no lock.
     """
 
     _transaction_class = FrameworkTransaction

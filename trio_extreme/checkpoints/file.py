@@ -24,15 +24,16 @@ _RETRY_DELAY = 0.02
 
 
 class FileCheckpoints(Checkpoints):
-    """A store in a JSON file, `{"people": "41@people"}`, which is created when the first checkpoint is stored.
+    """A checkpoint store in a JSON file, such as `{"people": "41@people"}`.
 
-    What is stored survives a crash and a power failure: each time a new file is written, flushed to the disk, and
-    renamed to replace the old one. That takes milliseconds, so with many events give the listener a
-    `checkpoint_events`. `run_sync` runs the functions that wait for the disk, by default in a thread.
+    The file is created when the first checkpoint is stored. Stored checkpoints survive a crash and a power failure:
+    each update writes a new file, flushes it to disk, and renames it over the old file. An update takes milliseconds,
+    so set the listener's `checkpoint_events` if there are many events. `run_sync` runs the blocking file operations, by
+    default in a thread.
 
-    Only one process at a time can use a file. If two do, one of them finds out and raises `CheckpointError`, as for a
-    damaged file. With `standby=True` the listeners of one process work, and those of the others wait for a lock on an
-    empty file next to this one.
+    Only one process at a time can use a file. If two processes use the same file, one of them detects the conflict and
+    raises `CheckpointError`. A damaged file also raises `CheckpointError`. With `standby=True`, the listeners of one
+    process are active. The listeners of other processes wait for a lock on an empty file next to the JSON file.
     """
 
     def __init__(self, path: str | os.PathLike[str], *, run_sync: RunSync = run_blocking) -> None:
@@ -54,7 +55,10 @@ class FileCheckpoints(Checkpoints):
 
     @asynccontextmanager
     async def hold(self, name: str) -> AsyncIterator[None]:
-        """Reserve the name. Raises `CheckpointError` if another listener has it, or the file is damaged."""
+        """Reserve `name` for the duration of the block.
+
+        Raises `CheckpointError` if another listener has reserved the name, or if the file is damaged.
+        """
         async with super().hold(name):
             await self._add_holder(locking=False)
             try:
@@ -64,7 +68,7 @@ class FileCheckpoints(Checkpoints):
 
     @asynccontextmanager
     async def stand_by(self, name: str) -> AsyncIterator[Callable[[], Awaitable[bool]]]:
-        """Yield a function that tries to take the lock of the file, which is one for all of its names."""
+        """Yield a function that tries to acquire the file's lock. One lock covers all names in the file."""
         is_holder = False
 
         async def try_lock() -> bool:
@@ -101,11 +105,17 @@ class FileCheckpoints(Checkpoints):
             self._file_lock.release()
 
     async def load(self, name: str) -> str | None:
-        """Return the text stored last under this name, or None. Raises `CheckpointError` if the file is damaged."""
+        """Return the checkpoint text last stored under `name`, or None.
+
+        Raises `CheckpointError` if the file is damaged.
+        """
         return self._parse(await self._access("read", self._read)).get(name)
 
     async def store(self, name: str, checkpoint: str) -> None:
-        """Replace the file. If this is cancelled, the old file or the new one remains."""
+        """Store `checkpoint` under `name` by replacing the file.
+
+        If the call is cancelled, either the old or the new file remains.
+        """
         async with self._lock:
             texts = {**self._parse(self._content), name: checkpoint}
             content = json.dumps(texts, ensure_ascii=False, indent=1).encode() + b"\n"

@@ -14,28 +14,29 @@ _COUNT, _ROWS = attrgetter("rowcount"), methodcaller("fetchall")
 
 
 class PostgresTransaction(SqlTransaction):
-    """A handler's access to the database: `handle(event, db)`. It is open until the handler returns.
+    """The `db` argument of `handle(event, db)` with `PostgresCheckpoints`. It is valid until the handler returns.
 
-    Statements use psycopg's placeholders, `%s` and `%(name)s`, run one after another, and raise psycopg's errors.
-    Their changes are committed together with the checkpoint, or not at all. A handler cannot begin or end the
-    transaction (`InvalidArgument`). It can use savepoints, and needs one to continue after a statement has failed.
-    Cancelling a call cancels the statement that is running.
+    Statements use psycopg's placeholders, `%s` and `%(name)s`. They run one at a time and raise psycopg's exceptions.
+    Their changes are committed together with the checkpoint, or not at all.
+
+    A handler that tries to begin or end the transaction gets `InvalidArgument`. A handler can use savepoints, and needs
+    a savepoint to continue after a failed statement. Cancelling a call cancels the running statement.
     """
 
     __slots__ = ()
 
     async def execute(self, sql: str, parameters: Sequence[Any] | Mapping[str, Any] = ()) -> int:
-        """Run a statement. Return how many rows it changed or found, or -1 if it does neither."""
+        """Execute a statement. Return the number of rows that it changed or selected, or -1 if neither applies."""
         check_statement(sql)
         return int(await self._open_session().run_for_handler(Statement(sql, parameters or None, _COUNT)))
 
     async def executemany(self, sql: str, rows: Iterable[Sequence[Any] | Mapping[str, Any]]) -> int:
-        """Run a statement for each of these rows. Return how many rows it changed in total."""
+        """Execute a statement once for each item of `rows`. Return the total number of changed rows."""
         check_statement(sql)
         return await self.run(_execute_many, sql, list(rows))
 
     async def fetchall(self, sql: str, parameters: Sequence[Any] | Mapping[str, Any] = ()) -> list[tuple[Any, ...]]:
-        """Run a query and return its rows. It sees what the transaction has changed so far."""
+        """Execute a query and return its rows. The query sees the transaction's uncommitted changes."""
         check_statement(sql)
         return list(await self._open_session().run_for_handler(Statement(sql, parameters or None, _ROWS)))
 
@@ -47,24 +48,31 @@ def _execute_many(connection: Any, sql: str, rows: list[Any]) -> int:
 
 
 class PostgresCheckpoints(DriverStore[PostgresTransaction]):
-    """A store in PostgreSQL 14 or later, for handlers that write to the same database: `handle(event, db)`.
+    """A checkpoint store in PostgreSQL 14 or later, for handlers that write to the same database.
 
-    Each event counts exactly once in this database. It needs the extra `postgres`.
+    The handler is called as `handle(event, db)`, and each event is applied exactly once in this database. The store
+    requires the `postgres` extra.
 
-    - `dsn`: `postgresql://user:password@host/database`, or any other connection string of libpq; or a function, plain
-      or async, that returns one at each login, for passwords that change. If it raises, the listener waits
-    - `setup`: SQL that runs whenever a listener connects, in one replica at a time: `CREATE TABLE IF NOT EXISTS …`
-    - `schema`: the schema of the table of checkpoints. It is created if it is missing, and put at the front of the
-      search path unless it is on it. By default the first such table on the search path is used
-    - `timeout`: the seconds of silence after which a listener counts as frozen and loses its name, and after which the
-      database counts as lost. Slow handlers and slow statements are not silence. Give all replicas the same value
-    - `pool_size`: the most connections for the transactions of all partitioned listeners that use this object. By
-      default, only each listener's `concurrency` limits them. A listener that has had none for a second opens one more
+    - `dsn`: `postgresql://user:password@host/database`, or any other libpq connection string. For passwords that
+      change, pass a plain or async function that returns the string. The function is called for each login. If it
+      raises an exception, the listener waits and tries again
+    - `setup`: SQL that runs whenever a listener connects, such as `CREATE TABLE IF NOT EXISTS …`. It runs in one
+      replica at a time
+    - `schema`: the schema of the checkpoint table. A missing schema is created. If the schema is not on the search
+      path, it is added at the front. By default, the store uses the first checkpoint table on the search path
+    - `timeout`: in seconds. A listener that is unresponsive for this long is considered frozen and loses its lock. A
+      database that is unresponsive for this long is considered unavailable. Slow handlers and slow statements do not
+      trigger the timeout. Use the same value in all replicas
+    - `pool_size`: the maximum number of connections for the transactions of all partitioned listeners that use this
+      store object. By default, only each listener's `concurrency` limits these connections. A listener that has had no
+      pooled connection for a second opens one above the limit
 
-    Each listener has one connection, which holds an advisory lock for its name and runs all its transactions. So a pool
-    in between must keep sessions: PgBouncer in transaction mode raises `CheckpointError`. So do a wrong password and a
-    missing database, on the first connection. A listener waits for a database that cannot be reached, and repeats an
-    event whose statement timed out. It needs a real clock, not `MockClock`.
+    Each listener has one connection, which holds an advisory lock on the listener's name and runs all its transactions.
+    A connection pooler must therefore preserve sessions: PgBouncer in transaction mode causes `CheckpointError`. On the
+    first connection, a wrong password or a missing database also causes `CheckpointError`.
+
+    If the database is unreachable, the listener waits for it. If a statement times out, the listener retries the event.
+    The store needs a real clock, not `MockClock`.
     """
 
     _transaction_class = PostgresTransaction

@@ -16,17 +16,22 @@ __all__ = ["SqlAlchemyCheckpoints"]
 
 
 class SqlAlchemyCheckpoints(DriverStore[Any]):
-    """A store for handlers that write through SQLAlchemy 2: `handle(event, db)`. Each event is applied exactly once.
+    """A checkpoint store for handlers that write through SQLAlchemy 2.
 
-    `engine` is your `sessionmaker` or `async_sessionmaker`, whose class, options and hooks then apply, or only an
-    engine. Under `aio` it must be async, and `db` is an `AsyncSession`. Under `blocking`, `db` is a `Session`. Each
-    event gets a new session, which the listener flushes and commits together with the checkpoint. Its `after_commit`
-    hooks run after that commit. If one raises, the listener ends with `CheckpointError`.
+    The handler is called as `handle(event, db)`, and each event is applied exactly once.
 
-    On PostgreSQL, with psycopg, psycopg2 or asyncpg, it has the table, the lock and the guarantees of
-    `PostgresCheckpoints`, and `schema`, `timeout` and `pool_size` mean the same. On other databases there is no lock.
-    Each listener has one connection, which is made as the engine makes its own. On PostgreSQL and MySQL it is not in
-    the engine's pool.
+    `engine` is an engine, or your `sessionmaker` or `async_sessionmaker`. With a sessionmaker, the store uses its
+    session class, options and hooks. With the asyncio API (`aio`), `engine` must be async, and `db` is an
+    `AsyncSession`. With the blocking API, `db` is a `Session`.
+
+    Each event gets a new session, which the listener flushes and commits together with the checkpoint. The session's
+    `after_commit` hooks run after that commit. If a hook raises an exception, the listener fails with
+    `CheckpointError`.
+
+    On PostgreSQL, with psycopg, psycopg2 or asyncpg, the store has the same table, lock and guarantees as
+    `PostgresCheckpoints`, and `schema`, `timeout` and `pool_size` have the same meaning. On other databases, the store
+    takes no lock. Each listener has one connection, which is opened in the same way as the engine's own connections. On
+    PostgreSQL and MySQL, that connection is not part of the engine's pool.
     """
 
     _transaction_class = FrameworkTransaction

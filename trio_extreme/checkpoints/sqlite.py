@@ -36,26 +36,28 @@ _LOCK_TIMEOUT = 60.0
 
 
 class SqliteTransaction(SqlTransaction):
-    """A handler's access to the database: `handle(event, db)`. It is open until the handler returns.
+    """The `db` argument of `handle(event, db)` with `SqliteCheckpoints`. It is valid until the handler returns.
 
-    Statements run one after another in a thread and raise the errors of `sqlite3`. Their changes are committed together
-    with the checkpoint, or not at all. A handler cannot begin or end the transaction (`InvalidArgument`), but it can
-    use savepoints. Cancelling a call waits for the statement that is running.
+    Statements run one at a time in a thread, and raise the exceptions of `sqlite3`. Their changes are committed
+    together with the checkpoint, or not at all.
+
+    A handler that tries to begin or end the transaction gets `InvalidArgument`. A handler can use savepoints. A
+    cancelled call waits for the running statement to finish.
     """
 
     __slots__ = ()
 
     async def execute(self, sql: str, parameters: Sequence[Any] | Mapping[str, Any] = ()) -> int:
-        """Run a statement. Return how many rows it changed, or -1 for a statement that changes no rows."""
+        """Execute a statement. Return the number of changed rows, or -1 if it is not a statement that changes rows."""
         return await self.run(_with_cursor, lambda cursor: cursor.execute(sql, parameters).rowcount)
 
     async def executemany(self, sql: str, rows: Iterable[Sequence[Any] | Mapping[str, Any]]) -> int:
-        """Run a statement for each of these rows. Return how many rows it changed in total."""
+        """Execute a statement once for each item of `rows`. Return the total number of changed rows."""
         rows = list(rows)
         return await self.run(_with_cursor, lambda cursor: cursor.executemany(sql, rows).rowcount)
 
     async def fetchall(self, sql: str, parameters: Sequence[Any] | Mapping[str, Any] = ()) -> list[tuple[Any, ...]]:
-        """Run a query and return its rows. It sees what the transaction has changed so far."""
+        """Execute a query and return its rows. The query sees the transaction's uncommitted changes."""
         return await self.run(_with_cursor, lambda cursor: cursor.execute(sql, parameters).fetchall())
 
 
@@ -65,17 +67,21 @@ def _with_cursor(connection: sqlite3.Connection, statement: Callable[[sqlite3.Cu
 
 
 class SqliteCheckpoints(SqlCheckpoints[SqliteTransaction]):
-    """A store in an SQLite file, for handlers that write to the same file: `handle(event, db)`.
+    """A checkpoint store in an SQLite file, for handlers that write to the same file.
 
-    The listener begins a transaction, awaits the handler, stores the checkpoint, and commits. An exception or a
-    cancellation rolls everything back. So each event counts exactly once in this database, however often the process is
-    killed. `setup` is SQL that runs when the file is opened: `CREATE TABLE IF NOT EXISTS …`.
+    The listener begins a transaction, awaits `handle(event, db)`, stores the checkpoint, and commits. An exception or a
+    cancellation rolls back the transaction. Each event is therefore applied exactly once in this database, no matter
+    how often the process is killed. `setup` is SQL that runs when the file is opened, such as
+    `CREATE TABLE IF NOT EXISTS …`.
 
     The file uses a write-ahead log, so other connections can read it at any time. A power failure can undo the last
-    transactions together with their checkpoints; their events are then handled again. Several listeners can share the
-    file, each with its own name and connection; while a handler is in a transaction, the others wait. `CheckpointError`
-    is raised for a file that is damaged or no database, and for a checkpoint that another process has changed.
-    A listener with `standby=True` locks an empty file next to the database.
+    transactions together with their checkpoints. The listener then handles those events again.
+
+    Several listeners can share the file, each with its own name and connection. While one handler is in a transaction,
+    the other listeners wait. A listener with `standby=True` locks an empty file next to the database.
+
+    Raises `CheckpointError` if the file is damaged or is not a database, or if another process has changed the
+    checkpoint.
     """
 
     _transaction_class = SqliteTransaction
@@ -101,9 +107,10 @@ class SqliteCheckpoints(SqlCheckpoints[SqliteTransaction]):
     async def transact(
         self, name: str, checkpoint: str | None, work: Callable[[SqliteTransaction], Awaitable[bool]]
     ) -> bool:
-        """Await `work` and store the checkpoint, unless it is None, in one transaction. Return what `work` returned.
+        """Await `work` and store `checkpoint` in one transaction. Return the result of `work`.
 
-        The transaction is rolled back if `work` returns False, raises, or is cancelled.
+        If `checkpoint` is None, no checkpoint is stored. The transaction is rolled back if `work` returns False, raises
+        an exception, or is cancelled.
         """
         session = self._holder(name)
         move = None if checkpoint is None else Move(session.known, checkpoint)
@@ -170,7 +177,7 @@ class _SqliteSession(Session):
     def _explain(self, error: Exception) -> CheckpointError:
         path = self._path
         if sqlite_code_of(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
-            msg = f"{path} is damaged, or no SQLite database ({error}): restore a backup, or name another file"
+            msg = f"{path} is damaged, or not an SQLite database ({error}): restore a backup, or name another file"
         elif not path.parent.is_dir():
             msg = f"{path} cannot be used, because its folder does not exist: create {path.parent}"
         else:

@@ -13,9 +13,10 @@ Ts = TypeVarTuple("Ts")
 
 
 class RunSync(Protocol):
-    """Runs a blocking function in a thread and returns its result, as `trio.to_thread.run_sync` does.
+    """A callable that runs a blocking function in a thread and returns its result, like `trio.to_thread.run_sync`.
 
-    It must wait for the function even if the caller is cancelled: otherwise nobody would know what it did.
+    The callable must wait for the function even if the caller is cancelled. Otherwise the outcome of the function would
+    be unknown.
     """
 
     async def __call__(self, sync_fn: Callable[[*Ts], T], /, *args: *Ts) -> T:
@@ -24,15 +25,15 @@ class RunSync(Protocol):
 
 
 async def run_inline(sync_fn: Callable[[*Ts], T], /, *args: *Ts) -> T:
-    """Run a blocking function without a thread."""
+    """Run a blocking function in the current task, without a worker thread."""
     await trio.lowlevel.checkpoint()
     return sync_fn(*args)
 
 
 async def run_blocking(sync_fn: Callable[[*Ts], T], /, *args: *Ts) -> T:
-    """Run a blocking function in a thread, or without one under Trio's `MockClock`.
+    """Run a blocking function in a worker thread. Under Trio's `MockClock`, run it in the current task instead.
 
-    A task that waits for a thread looks idle to that clock, which would then jump to the next timeout.
+    `MockClock` considers a task that waits for a thread to be idle, and would jump ahead to the next timeout.
     """
     # A program with a mock clock has imported this module. Importing it here would take longer than all of ours.
     testing = sys.modules.get("trio.testing")

@@ -30,32 +30,35 @@ class StalePlan(DatabaseUnavailable):
 
 
 class TransactionalCheckpoints(Checkpoints, Generic[Db]):
-    """A store in the database that the handler writes to. The handler is `handle(event, db)`; each event counts once.
+    """The base class of stores that keep the checkpoint in the database that the handler writes to.
 
-    Your own store needs `load`, `begin` and `replace`. They raise `DatabaseUnavailable` for a database that may come
-    back, and the listener then waits for it. Any other error of theirs ends the listener, whatever `on_error` says,
-    except an `IntegrityError` at the commit, which counts as the handler's. Several tasks may call them at the same
-    time, also with the same name.
+    The handler is called as `handle(event, db)`, and each event is applied exactly once.
+
+    To write your own store, implement `load`, `begin` and `replace`. Several tasks may call these methods concurrently,
+    even with the same name. Raise `DatabaseUnavailable` from them for a transient failure, and the listener waits for
+    the database. Any other exception from them stops the listener, regardless of `on_error`. Only an `IntegrityError`
+    at commit is treated as an exception of the handler.
     """
 
     @abstractmethod
     def begin(self, name: str) -> AbstractAsyncContextManager[Db]:
-        """Return a context manager for a transaction of this listener, whose value is the handler's `db`.
+        """Return a context manager that opens a transaction for the listener `name` and yields the handler's `db`.
 
-        It commits if its block ends normally, and rolls back after an exception or a cancellation.
+        The context manager commits if the block exits normally, and rolls back after an exception or a cancellation.
         """
 
     @abstractmethod
     async def replace(self, db: Db, name: str, checkpoint: str) -> str | None:
-        """Write a checkpoint in this transaction, and return the one that was stored before, or None.
+        """Write `checkpoint` in the transaction `db`. Return the previously stored checkpoint, or None.
 
-        It must lock the checkpoint before it reads it, so that another transaction waits here until this one has ended.
+        An implementation must lock the checkpoint before reading it, so that another transaction waits in `replace`
+        until this transaction has ended.
         """
 
     def transaction(self, name: str, old: str | None, new: str) -> AbstractAsyncContextManager[Db]:
-        """Open a transaction that moves the checkpoint from `old` to `new`.
+        """Open a transaction that changes the checkpoint from `old` to `new`.
 
-        If the stored checkpoint is not `old`, it commits nothing and raises `CheckpointMoved`.
+        Raises `CheckpointMoved` and commits nothing if the stored checkpoint is not `old`.
         """
         return self._moving(name, old, new)
 
@@ -68,13 +71,14 @@ class TransactionalCheckpoints(Checkpoints, Generic[Db]):
             yield db
 
     async def store(self, name: str, checkpoint: str) -> None:
-        """Replace what is stored under this name, in a transaction of its own."""
+        """Store `checkpoint` under `name` in a separate transaction, replacing the previous checkpoint."""
         async with self.begin(name) as db:
             await self.replace(db, name, checkpoint)
 
     def stand_by(self, name: str) -> AbstractAsyncContextManager[Callable[[], Awaitable[bool]]]:
-        """Wait for other listeners of this object only. Those of other processes compete, and one commits each event.
+        """Return a context manager with which a standby waits for other listeners that use this store object.
 
-        Override this if your database has a lock.
+        The default implementation does not wait for listeners in other processes. Those listeners compete for each
+        event, and only one of them commits it. Override this method if your database provides locks.
         """
         return self._stand_by(name)

@@ -164,8 +164,8 @@ class ConcurrentDelivery(Delivery):
         if not self._is_at_limit():
             return None
         return (
-            f"{self.oldest!r}, which holds up all other events: it takes no more than {MAX_EVENTS:,} events or "
-            f"{MAX_BYTES // 2**20} MiB from the oldest unfinished one"
+            f"{self.oldest!r}, which holds up all other events: the listener reads at most {MAX_EVENTS:,} events or "
+            f"{MAX_BYTES // 2**20} MiB ahead of the oldest unfinished event"
         )
 
     def _queue(self, event: Event) -> None:

@@ -34,22 +34,25 @@ _RETRY_THEN_PARK = Retry(then=Park())
 
 
 class GroupListener:
-    """Calls `handle` for each event that a group gives it, and acks the event when the handler has returned.
+    """Consumes a persistent subscription: calls `handle` for each event, and acks the event when the handler returns.
 
-    `run` it as a task, in any number of processes. The group must exist. Each event is handled **at least once**, and
-    not always in order. Each is acked or nacked alone, so a bad event harms no other.
+    The API calls a persistent subscription a group. The group must exist before you start the listener.
+    `run` it as a task, in any number of processes. Each event is handled **at least once**, and not always in order.
+    Each event is acked or nacked individually, so a failing event does not affect other events.
 
-    There are exceptions to "at least once". Some groups lose events at a restart, an election or an update, as
-    `Connection.create_persistent` lists. And of events with the same id that are in flight together, the server can
-    retry or park only the first; `Park("stream")` works for all.
+    There are two exceptions to "at least once". Some groups lose events after a restart, an election or an update; see
+    `Connection.create_persistent`. Also, if several events with the same id are in flight together, the server can
+    retry or park only the first. `Park("stream")` works for all of them.
 
-    - `handle`: a coroutine function, or `Handlers`. Returning STOP ends the listener, and its event comes again
-    - `concurrency`: handle this many events at a time
-    - `in_flight`: the most events that it holds, by default twice `concurrency`. Each has to be done within the group's
-      `message_timeout`, including its wait and its retries
-    - `on_error`: `Retry`, `Skip`, `Park`, `Stop` or None, as for `Listener`, or a `NakAction`. `Park()` lets the group
-      park the event. By default it does so after three retries. None naks the event with RETRY, and ends `run` with the
-      handler's exception
+    - `handle`: a coroutine function, or `Handlers`. If the handler returns STOP, the listener stops and the event is
+      redelivered
+    - `concurrency`: the number of events to handle at a time
+    - `in_flight`: the maximum number of unacknowledged events that the listener holds. The default is twice
+      `concurrency`. Each event must be finished within the group's `message_timeout`, including its retries and the
+      time that it waits for a free handler
+    - `on_error`: `Retry`, `Skip`, `Park`, `Stop` or None, as for `Listener`, or a `NakAction`. `Park()` tells the group
+      to park the event. The default is to retry three times and then park. With None, the listener nacks the event with
+      RETRY, and `run` raises the handler's exception
     """
 
     def __init__(
@@ -107,12 +110,12 @@ class GroupListener:
 
     @property
     def name(self) -> str:
-        """`STREAM::GROUP`, as in logs and metrics."""
+        """The listener's name in logs and metrics: `STREAM::GROUP`."""
         return self._name
 
     @property
     def status(self) -> ListenerStatus:
-        """Its state and counts. Checkpoint and lag are None: they belong to the group, and `Admin.group` has them."""
+        """The listener's state and counters. The checkpoint and the lag are None; get them from `Admin.group`."""
         state = self._state
         if state is not ListenerState.STOPPED and not self._conn.is_connected:
             state = ListenerState.OFFLINE
@@ -121,15 +124,18 @@ class GroupListener:
         return ListenerStatus(state, None, None, None, None, handler.last_error, *counts, self._waits.stalled_since)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Handle events until it is stopped or cancelled, a handler returns STOP, or an error ends it.
+        """Handle events until the listener is stopped or cancelled, a handler returns STOP, or an error occurs.
 
-        `await nursery.start(listener.run)` returns when the server has answered for the first time. If the group has
-        `subscriber_max_count` consumers, the listener waits until one leaves. Being offline is not an error either.
-        Raises `GroupNotFound`, `AccessDenied` and `StreamDeleted`, and the first exception that `on_error` lets pass,
-        not wrapped in a group. The other handlers finish their events before that.
+        `await nursery.start(listener.run)` returns after the server's first response. If the group already has
+        `subscriber_max_count` consumers, the listener waits until one of them leaves. The listener also waits while the
+        server is unavailable.
 
-        Cancelling interrupts the handlers, and their events come again. It can run any number of times, but only once
-        at a time.
+        Raises `GroupNotFound`, `AccessDenied`, `StreamDeleted`, or the first handler exception that `on_error` does not
+        handle. The exception is not wrapped in an `ExceptionGroup`. The other handlers finish their events before it is
+        raised.
+
+        Cancellation interrupts the handlers, and their events are redelivered. You can call `run` any number of times,
+        but the calls must not overlap.
         """
         check_run(self._conn._engine.requests.owner)  # noqa: SLF001 - no part of the interface
         if self._state is not ListenerState.STOPPED:
@@ -146,7 +152,7 @@ class GroupListener:
         self._answered(ListenerState.STOPPED)
 
     def stop(self) -> None:
-        """Take no more events. `run` returns when the handlers that are running have finished."""
+        """Stop receiving events. `run` returns when the running handlers have finished."""
         self._handler.stop()
 
     def _snapshot(self) -> ListenerStatus:

@@ -18,22 +18,26 @@ FOR_READ_MODELS = "a read model can also have DeadLetter()"
 
 @dataclass(frozen=True, slots=True)
 class Skip:
-    """Skip the event and continue with the next. This is logged as an ERROR, and `status` keeps the error."""
+    """Skip the failed event and continue with the next event.
+
+    The listener logs an ERROR and keeps the exception in `status.last_error`.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Stop:
-    """End the listener without an error: `run` returns, and the next run starts with the same event."""
+    """Stop the listener without raising an exception: `run` returns, and the next run starts with the failed event."""
 
 
 @dataclass(frozen=True, slots=True)
 class Park:
-    """Append a link to the event to `stream` and continue with the next.
+    """Append a link to the failed event to `stream`, and continue with the next event.
 
-    It suits a listener without a transaction. A read model needs `DeadLetter`.
+    Use this policy for a listener without a transactional store. For a read model, use `DeadLetter`.
 
-    The link's metadata is JSON with the fields `listener`, `error` (its type) and `reason` (its text, which may quote
-    the event's data). Only a `GroupListener` accepts `Park()` without a stream: the group parks the event.
+    The link's metadata is JSON with the fields `listener`, `error` (the exception's type) and `reason` (the exception's
+    message, which may quote the event's data). Only a `GroupListener` accepts `Park()` without a stream. In that case
+    the persistent subscription parks the event.
     """
 
     stream: str | None = None
@@ -45,19 +49,24 @@ class Park:
 
 @dataclass(frozen=True, slots=True)
 class DeadLetter:
-    """Put the event into a table of the store, in the transaction that moves the checkpoint, and continue.
+    """Add the failed event to a dead-letter queue, and continue with the next event.
 
-    Later events with the same key wait behind it, and other keys go on. The listener retries each key in order: when it
-    starts or takes over, with a growing delay, and after `Listener.retry_dead_letters`. Each event is still applied
-    exactly once. It needs one of this library's stores in PostgreSQL or SQLite. See `docs/guides/dead-letters.md`.
+    The queue is a table in the checkpoint store. The entry is written in the transaction that advances the checkpoint.
+    Later events with the same key are queued behind the entry, while events with other keys are handled as usual.
+
+    The listener retries the entries of each key in order. It retries when it starts or takes over from another replica,
+    after increasing delays, and after `Listener.retry_dead_letters`. Each event is still applied exactly once.
+
+    This policy requires one of this library's stores, with PostgreSQL or SQLite. See `docs/guides/dead-letters.md`.
     """
 
 
 @dataclass(frozen=True, slots=True)
 class Retry:
-    """Call the handler again up to `times` times, then do what `then` says. None raises the error.
+    """Retry the handler up to `times` times, then apply the policy `then`.
 
-    The delay is `backoff` seconds before the first retry and doubles each time, up to `max_backoff`.
+    If `then` is None, the listener raises the handler's exception after the last retry. The first retry waits `backoff`
+    seconds. The delay doubles with each retry, up to `max_backoff` seconds.
     """
 
     times: int = 3
@@ -77,12 +86,12 @@ class Retry:
             refuse("backoff", f"between 0 and max_backoff ({self.max_backoff!r} seconds)", self.backoff)
 
     def delay(self, attempt: int) -> float:
-        """Return how many seconds to wait before this retry. The first retry is number 0."""
+        """Return the number of seconds to wait before retry number `attempt`. The first retry is number 0."""
         return next(backoff(self.backoff, self.max_backoff, skip=attempt))
 
 
 OnError: TypeAlias = Retry | Skip | Stop | Park | DeadLetter | None
-"""The policy for an event whose handler raised an exception. None ends the listener with that exception."""
+"""The policy for an event whose handler raised an exception. With None, the listener stops and raises the exception."""
 
 
 def last_resort(on_error: OnError) -> Skip | Stop | Park | DeadLetter | None:

@@ -302,7 +302,7 @@ class PlainRunner(Runner):
         left = self.lag.measure(is_live=False).events or 0
         if self.control.state is not ListenerState.WAITING or left < self.progress.max_unstored:
             return None
-        return f"the replica that has the name to get past checkpoint {self.progress.last_handled}"
+        return f"the active replica to get past checkpoint {self.progress.last_handled}"
 
     def _wait_for_other_replica(self) -> None:
         if self.control.state is not ListenerState.WAITING:

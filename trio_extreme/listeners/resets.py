@@ -26,7 +26,7 @@ _NEVER_RESET = -1
 _READ_TIME = 5.0
 """Seconds for reading the link at the checkpoint. The events wait meanwhile."""
 
-_REMEDY = "Unless its handler is idempotent, its read model counts them twice: call rebuild()"
+_REMEDY = "Unless its handler is idempotent, its read model applies them twice: call rebuild()"
 
 
 class ResetWatch:

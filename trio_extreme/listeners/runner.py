@@ -90,7 +90,7 @@ class Runner(ABC):
 
     async def patch(self, handle: Handler, first: int | Position) -> int | Position | None:
         if self.control.state is ListenerState.WAITING and not self.control.is_working:
-            raise trio.BusyResourceError(f"{self.waits.who} is waiting; patch the replica that works")
+            raise trio.BusyResourceError(f"{self.waits.who} is waiting; call patch() on the active replica")
         with self.control.patching():
             await self._until_halted(lambda: self.control.is_working)
             if self.control.is_working and (replay := self._prepare_patch(handle)) is not None:

@@ -21,29 +21,29 @@ _RATE_STEP = 1.0
 class ListenerState(Enum):
     """The state of a listener."""
 
-    #: It does not run: it has not been started, or it has ended.
+    #: The listener is not running: it has not been started, or it has stopped.
     STOPPED = "stopped"
-    #: It runs, and handles nothing until `resume` is called.
+    #: The listener is running, but handles no events until `resume` is called.
     PAUSED = "paused"
-    #: It waits until a patch is done, or until `rebuild` has cleared the read model.
+    #: The listener is waiting until a patch has finished, or until `rebuild` has cleared the read model.
     PATCHING = "patching"
-    #: It handles events that were stored before.
+    #: The listener is handling previously stored events.
     CATCHING_UP = "catching up"
-    #: It has handled everything that was stored, and handles new events as they are written.
+    #: The listener has handled all stored events, and handles new events as they are written.
     LIVE = "live"
-    #: Another replica works, and this one is ready to take over.
+    #: Another replica is active. This replica is on standby, ready to take over.
     WAITING = "waiting"
-    #: It has lost the server or its database, and waits for it.
+    #: The server or the database is unavailable, and the listener is waiting for it.
     OFFLINE = "offline"
 
 
 @dataclass(frozen=True, slots=True)
 class PartitionStatus:
-    """The state of one partition of a listener.
+    """The status of one partition of a listener.
 
-    - `state`: WAITING if it does not run in this replica
-    - `place`: the checkpoint up to which its events are handled, or None
-    - `lag_seconds`, `last_error`: as in `ListenerStatus`, but known only to the replica that runs it
+    - `state`: WAITING if the partition does not run in this replica
+    - `place`: the checkpoint up to which the partition's events have been handled, or None
+    - `lag_seconds`, `last_error`: as in `ListenerStatus`, but known only to the replica that runs the partition
     """
 
     number: int
@@ -55,26 +55,29 @@ class PartitionStatus:
 
 @dataclass(frozen=True, slots=True)
 class ListenerStatus:
-    """The state of a listener at one moment.
+    """A snapshot of a listener's state, progress and lag.
 
-    - `place`: the checkpoint of the last event that was handled, or None
-    - `end`: the checkpoint of the last event there is. For the log it is known only if nothing is left to handle
-    - `lag_events`: the number of events that are left. In the log they are counted only while the status is read, so it
-      can be too low. It is None while the listener is catching up at speed
-    - `lag_seconds`: the age of the oldest event that is left, or 0 if there is none
-    - `last_error`: the last exception that the handler raised, the last `DatabaseUnavailable`, or a
-      `CheckpointError` for a full dead-letter queue or the reset of a projection
-    - `handled`, `errors`: the events handled, and the calls of the handler that failed, since the listener was created
-    - `per_second`: the events handled per second, over the last ten seconds
-    - `stalled_since`: when the oldest wait began that has lasted for a minute, as for a handler that hangs or keeps
-      failing, in UTC; None if there is none. A WARNING says what it waits for
-    - `partitions`: with `partitions=`, the status of each. `place` and the lag are then those of the slowest one, in
-      any replica, and the other fields are about the partitions of this replica
+    - `place`: the checkpoint of the last handled event, or None
+    - `end`: the checkpoint of the last existing event. For `$all`, it is known only if no event is left to handle
+    - `lag_events`: the number of events left to handle. For `$all`, events are counted only while the application keeps
+      reading the status, so the number can be too low. For `$all`, it is also None while the listener is catching up at
+      full speed
+    - `lag_seconds`: the age of the oldest event left to handle, or 0 if there is none
+    - `last_error`: the last exception that the handler raised, the last `DatabaseUnavailable`, or a `CheckpointError`
+      that reports a full dead-letter queue or the reset of a projection
+    - `handled`, `errors`: the number of handled events and of failed handler calls since the listener was created
+    - `per_second`: the number of events handled per second, averaged over the last ten seconds
+    - `stalled_since`: the time in UTC at which the oldest current stall began, or None if there is no stall. A stall is
+      a wait that has lasted a minute, for example for a handler that hangs or keeps failing. A WARNING in the log says
+      what the listener is waiting for
+    - `partitions`: with `partitions=`, the status of each partition. `place` and the lag then refer to the slowest
+      partition in any replica. The other fields refer to the partitions of this replica
     - `dead_letters`, `dead_letter_seconds`: with `DeadLetter`, the number of entries in all partitions, and the age of
-      the oldest or 0. They are None without that policy, and until the listener has connected to its store
+      the oldest entry (0 if there is none). Both are None without that policy, and until the listener has connected to
+      its store
 
-    The end and the lag are None if they are not known, as without a server. A listener that is stuck, paused or waiting
-    asks the server for them every second.
+    `end`, `lag_events` and `lag_seconds` are None if they are unknown, for example while the server is unavailable. A
+    listener that is stalled, paused or on standby requests them from the server every second.
     """
 
     state: ListenerState

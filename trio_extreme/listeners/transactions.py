@@ -177,7 +177,7 @@ class TransactionalProgress(Progress):
         finally:
             self._in_transaction = False
         if handlers_error is not None:
-            msg = f"{self._store} swallowed the handler's error: its begin() must roll back and let the error through"
+            msg = f"{self._store} swallowed the handler's error: its begin() must roll back and let the error propagate"
             raise CheckpointError(msg) from handlers_error
         self.stored, self._stored_text = checkpoint, text
         return outcome

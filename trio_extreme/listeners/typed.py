@@ -14,14 +14,15 @@ _WITHOUT_MORE_SLOTS = (Event, PushedEvent, LogEvent)
 
 
 class TypedEvent(Event, Generic[T]):
-    """An event with its data as an object: `async def placed(event: TypedEvent[OrderPlaced])`.
+    """An event whose data is parsed into an object, `body`: `async def placed(event: TypedEvent[OrderPlaced])`.
 
-    It is also an instance of the class that the event had, so that of a group can be acked.
+    A typed event is also an instance of the original event's class, so you can still ack an event from a persistent
+    subscription.
     """
 
     __slots__ = ()
 
-    #: The data, as an instance of the class that the handler was registered for.
+    #: The event's data, as an instance of the class that the handler was registered for.
     body: T
 
     def __reduce__(self) -> tuple[object, ...]:

@@ -69,18 +69,18 @@ class _TracedFace(Lasting):
 
 
 class AioTracedConnection(_TracedFace, aio.Connection):
-    """An `aio.Connection` whose calls and subscriptions are spans. `instrument` makes it."""
+    """An `aio.Connection` that creates spans for its calls and subscriptions. `instrument` returns it."""
 
     def traced(self, handle: A) -> A:
-        """Return the handler of a listener, for events or lists of them, with a span around each call."""
+        """Wrap a listener's handler, for single events or for batches, so that each call runs in a span."""
         return traced_async(handle, self._spans)
 
 
 class BlockingTracedConnection(_TracedFace, blocking.Connection):
-    """A `blocking.Connection` whose calls and subscriptions are spans. `instrument` makes it."""
+    """A `blocking.Connection` that creates spans for its calls and subscriptions. `instrument` returns it."""
 
     def traced(self, handle: F) -> F:
-        """Return the handler of a listener, for events or lists of them, with a span around each call."""
+        """Wrap a listener's handler, for single events or for batches, so that each call runs in a span."""
         subscription_id = str(uuid4())
 
         @wraps(handle)

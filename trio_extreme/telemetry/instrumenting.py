@@ -24,11 +24,13 @@ def instrument(
 def instrument(
     conn: Connection | aio.Connection | blocking.Connection, *, tracer_provider: TracerProvider | None = None
 ) -> Any:
-    """Return the same connection with an OpenTelemetry span for each call and each event that you handle.
+    """Return a wrapper of `conn` that creates an OpenTelemetry span for each call and each event that you handle.
 
-    Calls through `conn` itself stay untraced and as fast as before. `tracer_provider` is the global one by default.
-    There is nothing more to close. A connection of `aio` or `blocking` stays one, and can be entered and closed through
-    either object.
+    Calls made directly on `conn` are not traced, and are not slowed down. `tracer_provider` defaults to the global
+    provider. The wrapper shares the connection, so there is nothing extra to close.
+
+    For a connection of the asyncio API or the blocking API, the wrapper belongs to the same API. You can enter and
+    close such a connection through either object.
     """
     if isinstance(conn, aio.Connection):
         return AioTracedConnection(conn, tracer_provider)

@@ -72,9 +72,10 @@ _instruments: WeakKeyDictionary[MeterProvider, _Instruments] = WeakKeyDictionary
 
 
 def observe(listener: Observable, *, meter_provider: MeterProvider | None = None) -> None:
-    """Report a listener's state, lag, dead letters, handled events and errors as metrics, for as long as it exists.
+    """Report a listener's state, lag, dead letters, handled events and errors as OpenTelemetry metrics.
 
-    `meter_provider` is the global one by default. A later listener with the same name takes the place of this one.
+    The metrics are reported for as long as the listener object exists. `meter_provider` defaults to the global
+    provider. If you later observe another listener with the same name, that listener replaces this one.
     """
     provider = metrics.get_meter_provider() if meter_provider is None else meter_provider
     if provider not in _instruments:

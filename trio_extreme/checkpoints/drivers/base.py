@@ -98,7 +98,8 @@ class Database(ABC):
         """Return the error for a pool that is not in session mode."""
         return CheckpointError(
             f"{self.title} is behind a pool that shares sessions, such as PgBouncer in transaction mode, and a "
-            "listener needs its own for its lock: use the direct address of the database, or a pool in session mode"
+            "listener needs its own session for its lock: use the direct address of the database, or a pool in "
+            "session mode"
         )
 
     @abstractmethod

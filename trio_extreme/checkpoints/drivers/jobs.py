@@ -50,7 +50,7 @@ class Job(Generic[T]):
         if not self._future.done():
             raise DatabaseUnavailable(self._why_given_up)
         if self._future.cancelled():
-            raise DatabaseUnavailable("asyncio has cancelled a call of the database")
+            raise DatabaseUnavailable("asyncio has cancelled a database call")
         return self._future.result()
 
     def give_up(self, reason: str, then: Callable[[], object]) -> None:

@@ -52,7 +52,9 @@ class Database(base.Database):
         if self.is_postgres and self.engine.driver not in _DRIVERS:
             raise InvalidArgument(f"engine must use one of {', '.join(_DRIVERS)}, not {self.engine.driver}")
         if isinstance(self.engine.pool, sqlalchemy.SingletonThreadPool):
-            raise InvalidArgument("engine has a database for each thread, and the store uses several: use a file")
+            raise InvalidArgument(
+                "engine has a database for each thread, and the store uses several threads: use a file"
+            )
         self.shares_connection = isinstance(self.engine.pool, sqlalchemy.StaticPool) and not self._needs_own_pool
         # Only an engine can have this listener.
         if not event.contains(self.engine, "handle_error", _pass_on_error):
@@ -73,7 +75,7 @@ class Database(base.Database):
         options = {**self.engine.get_execution_options(), **self.sessions.execution_options}
         if schema is None and options.get("schema_translate_map"):
             logger.warning(
-                "%s has a schema_translate_map, which does not move the table of checkpoints. Tenants whose listeners "
+                "%s has a schema_translate_map, which does not apply to the checkpoint table. Tenants whose listeners "
                 "have the same name would share a checkpoint, and miss events: give each %s",
                 store,
                 "store its own schema=" if self.is_postgres else "listener its own name= (schema= needs PostgreSQL)",
@@ -293,7 +295,7 @@ class _GuardedConnection(sqlalchemy.Connection):
     def _reject_handler(self) -> None:
         if self.is_lent:
             raise CheckpointError(
-                f"the handler has ended its transaction, or went on after a failure; {OWN_TRANSACTION}"
+                f"the handler has ended its transaction, or continued after a failure; {OWN_TRANSACTION}"
             )
 
 

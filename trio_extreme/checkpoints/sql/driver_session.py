@@ -135,7 +135,7 @@ class DriverSession(Session):
             if (stored := bytes.fromhex(found).decode()) != self.name:
                 logger.error(
                     "listener %r uses the checkpoint %r of %s, because the table does not tell these names apart. If "
-                    "they are different listeners, each misses events: give one another name=, and rebuild both",
+                    "they are different listeners, each misses events: change the name= of one, and rebuild both",
                     *(self.name, stored, self._store),
                 )
 
@@ -169,7 +169,7 @@ class DriverSession(Session):
             # COMMIT would roll back, and report success.
             raise CheckpointError(
                 f"the handler of {self.name!r} returned after a statement had failed or was cancelled, so its "
-                "transaction cannot be committed: let the error through, or roll back to a savepoint"
+                "transaction cannot be committed: let the error propagate, or roll back to a savepoint"
             )
         if not self._has_kept_move():
             raise DatabaseUnavailable(f"{self.connection.database.title} has rolled the transaction back")

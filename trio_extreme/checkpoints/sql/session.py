@@ -116,9 +116,10 @@ class SqlTransaction(Access):
     __slots__ = ()
 
     async def run(self, function: Callable[[Any, *Ts], T], *args: *Ts) -> T:
-        """Call `function(connection, *args)` in a thread, with the driver's own connection, and return its result.
+        """Call `function(connection, *args)` in a thread, and return its result.
 
-        The function runs inside the transaction. It must neither end it nor keep the connection.
+        `connection` is the database driver's own connection. The function runs inside the transaction. It must not end
+        the transaction or keep the connection for later use.
         """
         return await self._open_session().run_for_handler(lambda connection: function(connection, *args))
 

@@ -31,7 +31,7 @@ class SqlCheckpoints(TransactionalCheckpoints[Db]):
 
     @asynccontextmanager
     async def hold(self, name: str) -> AsyncIterator[None]:
-        """Reserve the name, and connect to the database. Raises `CheckpointError` if either is impossible."""
+        """Reserve `name` and connect to the database. Raises `CheckpointError` if either step fails."""
         async with super().hold(name), self._open(name) as session:
             await self._reserve(session)
             self._holders[name] = session
@@ -42,7 +42,7 @@ class SqlCheckpoints(TransactionalCheckpoints[Db]):
 
     @asynccontextmanager
     async def stand_by(self, name: str) -> AsyncIterator[Callable[[], Awaitable[bool]]]:
-        """Connect to the database, and yield a function that tries to take the name's lock."""
+        """Connect to the database, and yield a function that tries to acquire the lock on `name`."""
 
         async def try_lock() -> bool:
             if locked := await session.try_lock():
@@ -59,30 +59,34 @@ class SqlCheckpoints(TransactionalCheckpoints[Db]):
                     del self._holders[name]
 
     async def load(self, name: str) -> str | None:
-        """Return the text that was committed last under this name, or None."""
+        """Return the checkpoint text last committed under `name`, or None."""
         opened = self._holders.get(name) or next((each for each in self._standbys if each.name == name), None)
         async with self._open(name) if opened is None else nullcontext(opened) as session:
             return await session.load()
 
     async def store(self, name: str, checkpoint: str) -> None:
-        """Store this in a transaction of its own. If this is cancelled, the old or the new checkpoint remains."""
+        """Store `checkpoint` under `name` in a separate transaction.
+
+        If the call is cancelled, either the old or the new checkpoint remains.
+        """
         async with self.transaction(name, self._holder(name).known, checkpoint):
             pass
 
     @asynccontextmanager
     async def begin(self, name: str) -> AsyncIterator[Db]:
-        """Open a transaction on a connection of its own, whoever holds the name."""
+        """Open a transaction on a separate connection, regardless of which listener has reserved `name`."""
         async with self._open(name) as session, session.open_transaction(None) as db:
             yield db
 
     async def replace(self, db: Db, name: str, checkpoint: str) -> str | None:
-        """Write a checkpoint in this transaction, and return the one that was stored before, or None."""
+        """Write `checkpoint` in the transaction `db`. Return the previously stored checkpoint, or None."""
         return await db._open_session().replace(name, checkpoint)  # noqa: SLF001 - no part of the interface
 
     def transaction(self, name: str, old: str | None, new: str) -> AbstractAsyncContextManager[Db]:
-        """Open a transaction that moves the checkpoint from `old` to `new`. Only the holder of the name can.
+        """Open a transaction that changes the checkpoint from `old` to `new`.
 
-        If the stored checkpoint is not `old`, the first statement or the end of the block raises `CheckpointMoved`.
+        The caller must have reserved `name`. If the stored checkpoint is not `old`, the first statement or the end of
+        the block raises `CheckpointMoved`.
         """
         return self._holder(name).open_transaction(Move(old, new))
 

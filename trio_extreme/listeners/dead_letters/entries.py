@@ -16,14 +16,15 @@ from trio_extreme.model.values import Position
 
 @dataclass(frozen=True, slots=True)
 class DeadLetterEntry:
-    """An event in a listener's dead-letter queue.
+    """An entry in a listener's dead-letter queue.
 
-    - `checkpoint`: where the listener got the event
-    - `stream`, `number`, `id`: those of the event, not of a link to it
-    - `key_hash`: entries with the same value are retried in order
-    - `added`: when the entry was made, in UTC
-    - `error`: the class of its last error, or None if it only waits for an earlier entry
-    - `is_gone`: the server no longer has the event. The entry blocks nothing, and stays until you discard it
+    - `checkpoint`: the event number or position at which the listener received the event
+    - `stream`, `number`, `id`: these identify the event itself, not a link to it
+    - `key_hash`: the hash of the event's key. Entries with the same hash are retried in order
+    - `added`: the time in UTC at which the entry was added
+    - `error`: the class name of the last exception, or None if the entry is only queued behind an earlier entry
+    - `is_gone`: True if the server no longer has the event. Such an entry does not block later events, and stays in the
+      queue until you discard it
     """
 
     checkpoint: int | Position

@@ -81,8 +81,8 @@ class Monitor:
         if not await table.exists():
             if self.summary is not None:
                 raise DatabaseUnavailable(
-                    f"the table {DEAD_LETTERS} of {self.store} was dropped. The listener waits for a restore; to go "
-                    "on without one, call rebuild() and restart the program"
+                    f"the table {DEAD_LETTERS} of {self.store} was dropped. The listener waits for a restore; to "
+                    "continue without a restore, call rebuild() and restart the program"
                 )
             try:
                 await table.create()
@@ -103,7 +103,7 @@ class Monitor:
         elif others := await table.key_versions() - {self.key_version}:
             raise CheckpointError(
                 f"{self._who} has key_version={self.key_version!r}, but its dead letters in {self.store} have "
-                f"{min(others)!r}: run it with the former key until they are handled{_OTHER_REMEDIES}"
+                f"{min(others)!r}: run it with the previous key until they are handled{_OTHER_REMEDIES}"
             )
 
     async def intervene(self, action: Callable[[Session], Awaitable[T]]) -> T:

@@ -284,9 +284,7 @@ class KeyQueues:
 
     async def _mark_gone(self, head: Row) -> None:
         await self._update(head._replace(is_gone=True))
-        msg = (
-            "%s cannot retry its dead letter %s/%d, because the server no longer has it. Later events go on without it"
-        )
+        msg = "%s cannot retry its dead letter %s/%d, because the server no longer has it. Later events are not blocked"
         logger.error(msg, self._progress.waits.who, head.stream, head.number)
 
     async def _note_failure(self, head: Row, error: Exception) -> None:

@@ -59,8 +59,8 @@ async def change_layout(options: Options, pool: Borrower, stored: Stored, layout
 def other_key_error(options: Options, layout: Layout) -> CheckpointError:
     return CheckpointError(
         f"{options.where} has {layout.partitions} partitions by key_version={layout.key_version!r}, which are at "
-        f"different places, so key_version={options.key_version!r} would skip or repeat events: run a replica with "
-        "the former key at the same time, or before, with partitions=1"
+        f"different checkpoints, so key_version={options.key_version!r} would skip or repeat events: run a replica "
+        "with the previous key at the same time, or run it first with partitions=1"
     )
 
 

@@ -84,8 +84,8 @@ def refuse_partitions(text: str, where: str) -> None:
     """Raise `CheckpointError` if a listener without partitions has found the row of one."""
     if (layout := split_layout(text)[0]) != SINGLE:
         raise CheckpointError(
-            f"{where} has {layout.partitions} partitions: pass partitions={layout.partitions}. To go on without them, "
-            "first run all replicas with partitions=1"
+            f"{where} has {layout.partitions} partitions: pass partitions={layout.partitions}. To continue without "
+            "them, first run all replicas with partitions=1"
         )
 
 
@@ -106,7 +106,7 @@ def parse_rows(rows: Mapping[int, str], stream: str, where: str) -> Stored | Non
     else:
         return Stored(layout, texts, tuple(from_text(text, stream, where) for text in texts))
     raise CheckpointError(
-        f"{where}: {problem}. Going on could count events twice: restore the rows, or call rebuild() on a listener "
+        f"{where}: {problem}. Continuing could apply events twice: restore the rows, or call rebuild() on a listener "
         "with partitions="
     )
 

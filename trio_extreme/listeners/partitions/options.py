@@ -119,7 +119,9 @@ def check_key(key: object, version: object) -> str:
     """Return the version of a key, as it is stored."""
     if key is None:
         if version is not None:
-            raise InvalidArgument(f"key_version={version!r} names a version of key=; without one, leave it out")
+            raise InvalidArgument(
+                f"key_version={version!r} names a version of key=; pass key= too, or omit key_version="
+            )
         return DEFAULT_KEY
     if not callable(key):
         refuse("key", "a function that takes an event", key)

@@ -80,7 +80,7 @@ class Replica:
         return PartitionRow(self._options, layout, number, self.view.watch, self.pool, self._session)
 
     async def work(self, session: PostgresSession) -> None:
-        options, refusals = self._options, Outage(self.waits.who, "a further connection, and goes on with fewer")
+        options, refusals = self._options, Outage(self.waits.who, "an extra connection, and continues with fewer")
         self._session, self._locks = session, Locks(session, options.layout, options.key_version)
         with pool_of(options.store) as pool:
             async with Borrower(pool, session, options.connections, refusals.note).joined() as self.pool:
@@ -114,7 +114,7 @@ class Replica:
         while not await self._locks.try_join():
             await self.view.watch.look()
             await self._options.monitor.poll(self._session)
-            self._obstacle = "the replica without partitions to end" if self.view.has_lag else None
+            self._obstacle = "the replica without partitions to stop" if self.view.has_lag else None
             self.set_state(ListenerState.WAITING, is_quiet=True)
             self._control.report_started()
             await trio.sleep(_INTERVAL)
@@ -143,7 +143,7 @@ class Replica:
         digest, settled = None, None
         while not self._is_leaving or self.view.workers:
             is_woken, self._control.changed = self._control.changed.is_set(), trio.Event()
-            with self.waits.of("its database, or the server, to answer while it shares the partitions"):
+            with self.waits.of("its database, or the server, to respond while it rebalances the partitions"):
                 if settled is None or is_woken or self._is_leaving:
                     digest, settled = None, await self._step()
                 else:
@@ -206,7 +206,7 @@ class Replica:
         )
         self._obstacle = None
         if not self._options.suits(layout):
-            self._obstacle = f"a replica with key_version={layout.key_version!r} to level the partitions"
+            self._obstacle = f"a replica with key_version={layout.key_version!r} to align the partitions"
         elif not locks.owned and not self._loss.has_lasted():
             self._control.report_started()
         if census.is_halted and view.has_lag:

@@ -99,7 +99,7 @@ class PartitionedRunner(Runner):
         if stored is None:
             return None
         if not options.suits(stored.layout):
-            raise trio.BusyResourceError(f"{self.waits.who} is waiting; patch a replica with the former key")
+            raise trio.BusyResourceError(f"{self.waits.who} is waiting; patch a replica with the previous key")
         partition_of = options.router(stored.layout)
         progresses: dict[int, TransactionalProgress] = {}
 

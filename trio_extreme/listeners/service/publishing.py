@@ -64,7 +64,7 @@ async def _sample(members: Sequence[Member], is_over: trio.Event) -> None:  # no
 
 
 async def _publish(store: SqlCheckpoints[Any], members: Sequence[Member], is_over: trio.Event) -> None:  # noqa: ASYNC910
-    replica, outage = str(uuid4()), Outage("run_listeners()", "the database to take the status of its listeners")
+    replica, outage = str(uuid4()), Outage("run_listeners()", "the database to store the status of its listeners")
     while not is_over.is_set():
         try:
             async with open_session(store, OBSERVER) as session:

@@ -27,7 +27,7 @@ from trio_extreme.net.nursery import open_plain_nursery
 
 
 class RunningListeners:
-    """The value of `run_listeners`. Any thread may read its properties."""
+    """The object that `run_listeners` yields. Its properties can be read from any thread."""
 
     def __init__(self, listeners: Sequence[AnyListener], grace: float) -> None:
         _check(listeners)
@@ -46,29 +46,31 @@ class RunningListeners:
 
     @property
     def is_ready(self) -> bool:
-        """True while the server is connected and all listeners run.
+        """True while the server is connected and all listeners are running.
 
-        Lag, dead letters and a lost database do not count: all replicas share them, and would leave service at once.
+        Lag, dead letters and an unavailable database do not affect the value. These conditions apply to all replicas,
+        so a readiness check would take all replicas out of service at once.
         """
         has_ended = self._stopping.is_set() or any(member.has_ended.is_set() for member in self._members)
         return self._conn.is_connected and not has_ended
 
     @property
     def status(self) -> dict[str, Any]:
-        """JSON values for a health endpoint: `is_ready`, `is_connected`, and a list of the `listeners`.
+        """A JSON-serializable status for a health endpoint, with the keys `is_ready`, `is_connected` and `listeners`.
 
-        Each has `name`, `state`, `lag_seconds`, `is_stalled`, `stuck_on` (the `stream` and `number` of an event, or
-        None), `last_error`, `dead_letters` and `partitions`. An error is only the name of its class, because its text
-        may quote an event.
+        `listeners` is a list. Each item has `name`, `state`, `lag_seconds`, `is_stalled`, `stuck_on` (the `stream` and
+        `number` of an event, or None), `last_error`, `dead_letters` and `partitions`. An error is reported only by its
+        class name, because its message may quote an event.
         """
         listeners = [member.report() for member in self._members]
         return {"is_ready": self.is_ready, "is_connected": self._conn.is_connected, "listeners": listeners}
 
     async def settle(self) -> None:
-        """Wait until each `Listener` has handled all events, including those that the handlers have caused.
+        """Wait until each `Listener` has handled all events, including the events that handlers append meanwhile.
 
-        It is meant for tests, because it ends only when nothing more is written. As for `Listener.reached`, dead
-        letters count as handled. It does not wait for groups, nor for the server's projections to write their links.
+        This method is meant for tests, because it returns only when no more events are being written. As in
+        `Listener.reached`, dead letters count as handled. The method does not wait for persistent subscriptions, or for
+        the server's projections to write their links.
         """
         listeners = [member.listener for member in self._members if isinstance(member.listener, Listener)]
         handled = None
@@ -79,7 +81,10 @@ class RunningListeners:
         await trio.lowlevel.checkpoint()
 
     async def wait(self) -> None:
-        """Wait until all listeners have ended, which is usually never: the body of a program that only listens."""
+        """Wait until all listeners have stopped, which usually means forever.
+
+        Use this call as the body of the `run_listeners` block in a program that only runs listeners.
+        """
         await trio.lowlevel.checkpoint()
         await self._until_ended()
         if self._error is not None:
@@ -143,17 +148,20 @@ class RunningListeners:
 async def run_listeners(
     *listeners: Listener | GroupListener | FanoutListener, grace: float = 10.0
 ) -> AsyncIterator[RunningListeners]:
-    """Run listeners of one connection during an `async with` block, and stop them gracefully at its end.
+    """Run listeners for the duration of an `async with` block, and stop them gracefully when the block exits.
 
-    The block begins when all have started, which includes waiting for their database. The first error of a listener
-    cancels the block, and is raised from it. A listener that returns, as after STOP, does not end the block.
+    All listeners must use the same connection. The block is entered when all listeners have started, which includes
+    waiting for their database. If a listener fails, the block is cancelled and raises the first error. A listener that
+    stops without an error, for example after STOP, does not end the block.
 
-    However the block ends, the listeners of this replica stop gracefully: they finish all events up to the last one
-    that has begun, store their checkpoints, send their acks, and release their locks. After `grace` seconds they are
-    cancelled, and a WARNING says how many events may be repeated.
+    However the block exits, the listeners of this replica shut down gracefully. They finish all events up to the last
+    event that they have started, store their checkpoints, send their acks, and release their locks. Listeners that are
+    still running after `grace` seconds are cancelled, and a WARNING says how many events may be handled again.
 
-    Listeners with a store in PostgreSQL or SQLite publish their status there, for `trio-extreme listeners`. Raises
-    `InvalidArgument` if two listeners have the same name and store.
+    Listeners with a store in PostgreSQL or SQLite publish their status to that database, where the command
+    `trio-extreme listeners` reads it.
+
+    Raises `InvalidArgument` if two listeners have the same name and the same store.
     """
     running = RunningListeners(listeners, grace)
     async with open_plain_nursery() as nursery:
@@ -193,7 +201,9 @@ def _check(listeners: Sequence[object]) -> None:
                 "aio or blocking, use the run_listeners of that module"
             )
         if seen and listener._conn._engine is not seen[0]._conn._engine:
-            raise InvalidArgument(f"listener {listener._name!r} has another connection; give it a block of its own")
+            raise InvalidArgument(
+                f"listener {listener._name!r} has another connection; run it in a separate run_listeners() block"
+            )
         if any(listener is other or _share_checkpoint(listener, other) for other in seen):
             raise InvalidArgument(
                 f"two listeners have the name {listener._name!r} and the same store, so only one of them would get the "

@@ -95,7 +95,7 @@ class Heartbeat:
                 await until_loop_runs()
             if scope.cancelled_caught:
                 self._connection.cut(
-                    f"asyncio's loop stood still for {self._database.timeout:g} seconds, so the store gave up its "
+                    f"asyncio's loop was blocked for {self._database.timeout:g} seconds, so the store gave up its "
                     "session; move blocking calls to a thread, or raise the store's timeout"
                 )
 

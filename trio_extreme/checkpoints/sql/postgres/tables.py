@@ -134,7 +134,7 @@ def prepare_further(connection: Connection, table: Table, schema: str | None, se
             raise
         raise SetupBlocked(
             f"setup waits for a lock in {connection.database.title}. It runs on each new connection, unless it has "
-            "only statements such as CREATE … IF NOT EXISTS and SET: move the others to a migration"
+            "only statements such as CREATE … IF NOT EXISTS and SET: move the other statements to a schema migration"
         ) from error
 
 
@@ -196,7 +196,8 @@ def _check_successor(connection: Connection, name: str, former: Table, *, had_ro
 def _check_key(connection: Connection, table: Table) -> None:
     if not table.has_key:
         raise DatabaseUnavailable(
-            f"{_describe(connection, table)} has no primary key, as during a restore; if none runs, add the key (name)"
+            f"{_describe(connection, table)} has no primary key, as during a restore; if no restore is running, "
+            "add PRIMARY KEY (name)"
         )
 
 
