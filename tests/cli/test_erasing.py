@@ -160,7 +160,7 @@ def test_a_dropped_report_is_an_unknown_outcome(slowly, version):
     assert (result.code, len(result.lines)) == (1, 2)
     assert "is unknown: it seems to have ended" in result.err
     # Only a request for another scavenge shows whether one runs on 5.0.
-    assert ("has started another one" in result.err) == (version == "5.0")
+    assert ("has started another scavenge" in result.err) == (version == "5.0")
 
 
 @pytest.mark.slow

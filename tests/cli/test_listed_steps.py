@@ -214,7 +214,7 @@ def test_projections_keep_their_options(old, new, move, grpc):
     [
         ({"checkpointAfterMs": 500, "maxWriteBatchLength": 500}, "# projection 'p' has checkpointAfterMs=500 on"),
         ({"runAs": {"name": "jane"}}, "# projection 'p' runs as 'jane'"),
-        ({"mode": "OneTime"}, "# projection 'p' is not a stored, continuous one"),
+        ({"mode": "OneTime"}, "# projection 'p' is not a stored, continuous JavaScript projection"),
     ],
 )
 def test_options_without_a_command_are_named(old, move, stored, text):
@@ -283,7 +283,7 @@ def test_a_group_on_the_log_gets_its_parked_links_into_a_projected_stream(old, n
     use(old, work)
     use(new, lambda _, admin: admin.disable_projection("$by_category"))
     steps = steps_of(move())
-    assert any(step.startswith("# and places group 'g' of '$all'") for step in steps)
+    assert any(step.startswith("# and copies group 'g' of '$all'") for step in steps)
     follow(steps)
     assert use(new, read_parked) == [b"0@$ce-order"]
 

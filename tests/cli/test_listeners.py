@@ -90,7 +90,7 @@ def test_an_operator_finds_discards_and_retries_dead_letters(cli, shop):
         ]
         assert "3 dead letters: 2 failed, 1 waiting behind those" in listed.err
         assert "trio-extreme read --from 0 --count 1 -- bike-1" in listed.err
-        act("discard balances bike-2/0 bike-3/0 --yes").assert_fails(1, "bike-3/0 is no dead letter")
+        act("discard balances bike-2/0 bike-3/0 --yes").assert_fails(1, "bike-3/0 is not a dead letter")
         act("retry balance").assert_fails(1, "has no listener 'balance'")
         assert act("discard balances bike-2/0 --yes").json() == {
             "listener": "balances",

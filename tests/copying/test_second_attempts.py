@@ -101,7 +101,7 @@ async def test_after_abandoned_targets_the_checkpoint_of_the_source_is_translate
 async def test_a_listener_that_went_on_with_an_abandoned_target_is_refused(shop):
     assert await shop.listen(await shop.move(shop.old)) == "de"
     second = await shop.copy(shop.old)
-    assert "remove the checkpoint, so that it starts over" in await shop.refusal(shop.old, second)
+    assert "remove the checkpoint, so that the listener starts over" in await shop.refusal(shop.old, second)
     shop.remove("totals")
     assert await shop.listen(second) == "abcde"
 
@@ -167,7 +167,7 @@ async def test_a_marker_of_format_1_cannot_tell_its_source(shop):
     await shop.use_format_1()
     second = await shop.copy(shop.old)
     said = await shop.refusal(shop.old, second)
-    assert f"if {on_source} was its checkpoint on this source, store that again, remove the marker" in said
+    assert f"if {on_source} was its checkpoint on this source, store that value again, remove the marker" in said
     await shop.store.store("totals", on_source)
     shop.remove("totals:moved")
     await shop.translate(shop.old, second)
@@ -180,7 +180,9 @@ async def test_a_marker_of_format_1_needs_the_record_of_its_target(shop):
     await shop.use_format_1()
     await second.delete_stream("$copy-progress", expected=ANY)
     third = await shop.copy(second)
-    assert "if it was translated for this source, only remove the marker" in await shop.refusal(second, third)
+    assert "if the checkpoint was translated for this source, only remove the marker" in await shop.refusal(
+        second, third
+    )
     shop.remove("totals:moved")
     await shop.translate(second, third)
     assert await shop.listen(third) == "de"

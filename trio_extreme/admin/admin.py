@@ -21,20 +21,21 @@ _WATCH = 2.0
 
 @asynccontextmanager
 async def open_admin(settings: Settings | str, *, connect: Connect | None = None) -> AsyncIterator[Admin]:
-    """Manage users, projections and groups, inside `async with`.
+    """Open an `Admin` for `async with`, to manage users, projections and persistent subscriptions (groups).
 
     `settings` may also be a URL, as for `Settings.from_url`. With a gRPC address, calls use the server's gRPC services.
-    Otherwise, or if the settings name another `http_host` or `http_port`, they use the web interface there. In a
-    cluster, they go to the first node that is ready, and on to the next if that is safe.
+    With a TCP address, or if the settings name a different `http_host` or `http_port`, calls use the server's web
+    interface (its HTTP API). In a cluster, a call goes to the first node that is ready. If that node fails, the call
+    tries the next node, provided that it is safe to send the request again.
 
-    Entering the block sends nothing. When it ends, calls that other tasks are still making raise `ConnectionClosed`.
-    Any number of tasks may share an `Admin`.
+    Entering the block sends nothing. When the block exits, calls that are still running in other tasks raise
+    `ConnectionClosed`. Any number of tasks may share an `Admin`.
 
-    Each call opens its own connection, within `connect_timeout`. A connection that is kept open might be closed by the
-    server just when a change is sent, and then nobody could say whether the change was made.
+    Each call opens its own connection, within `connect_timeout`. Connections are not reused, because the server might
+    close an idle connection just as a change is sent, and the outcome of that change would be unknown.
 
-    `connect` replaces the network in tests, as for `open_connection`. An embedded node's `connect` also reaches its web
-    interface.
+    `connect` replaces the network in tests, as it does for `open_connection`. The `connect` of an embedded node also
+    reaches that node's web interface.
     """
     async with closing(Admin(check_opening(settings), connect or connect_tcp)) as admin:
         yield admin
@@ -55,23 +56,26 @@ def fail_without_leader(admin: Admin) -> None:
 
 
 class Admin:
-    """The users, projections and groups of a server. `open_admin` makes it.
+    """Manages the users, projections and persistent subscriptions (groups) of a server. Use `open_admin` to get one.
 
-    Besides the errors that its own docstring names, each method may raise
+    In addition to the errors listed in its own documentation, every method may raise:
 
-    - `InvalidArgument`, and `ReadOnly` if the settings say `read_only=True`: nothing was sent.
+    - `InvalidArgument` for an invalid argument, and `ReadOnly` for a change if the settings have `read_only=True`. In
+      both cases nothing was sent.
     - `ConnectFailed` if nothing listens at the address.
-    - `NotAuthenticated`, `AccessDenied`, `BadRequest`, `NotReady`, and `ServerError` for any other refusal.
-    - `NotMaster` if only the cluster's master does this. Its `endpoint` is the address to use instead.
-    - `ConnectionLost` if the connection breaks, and `OperationTimedOut` after `operation_timeout`. If a change may have
-      been made by then, it is `OutcomeUnknown` instead.
-    - `ProtocolError` for an answer that is invalid, lacks what it should have, or is larger than 8 MiB.
+    - `NotAuthenticated`, `AccessDenied`, `BadRequest` or `NotReady` if the server rejects the request, and
+      `ServerError` for any other rejection.
+    - `NotMaster` if only the cluster's leader handles the request. The error's `endpoint` is the address to use
+      instead.
+    - `ConnectionLost` if the connection breaks, and `OperationTimedOut` after `operation_timeout`. If the server may
+      already have applied a change, the method raises `OutcomeUnknown` instead.
+    - `ProtocolError` if the response is invalid, incomplete, or larger than 8 MiB.
 
-    While a cluster has no leader, a read or a refused change waits for one, and raises its last error after
-    `operation_timeout`. A change that may have been made is never sent again.
+    While a cluster has no leader, reads and rejected changes wait for a leader. After `operation_timeout`, the call
+    raises the last error that it received. A change that may have been applied is never sent again.
 
-    No error shows a password or a token, even if the server repeats it. Cancelling a call closes its connection; a
-    change may have been made all the same.
+    Errors never contain a password or a token, even if the server's response includes one. Cancelling a call closes its
+    connection, but the server may still have applied the change.
     """
 
     def __init__(self, settings: Settings, connect: Connect) -> None:
@@ -83,13 +87,14 @@ class Admin:
     # --- users
 
     async def users(self, *, credentials: Credentials | None = None) -> list[UserDetails]:
-        """Return all users, sorted by name. Servers from 5.0 show them only to admins."""
+        """Return all users, sorted by name. On servers from 5.0, only admins may list users."""
         return await self._sender.send(users.list_all(), credentials)
 
     async def user(self, login: str, *, credentials: Credentials | None = None) -> UserDetails:
-        """Return one user. Raises `UserNotFound`.
+        """Return the user with this login name. Raises `UserNotFound`.
 
-        Servers from 5.0 show users by name only to admins. Every user can look up their own account as `$current`.
+        On servers from 5.0, only admins may look up a user by name. Every user can look up their own account by passing
+        `$current` as `login`.
         """
         return await self._sender.send(users.look_up(login), credentials)
 
@@ -104,10 +109,11 @@ class Admin:
     ) -> None:
         """Create a user.
 
-        The user can log in at once, unless one of the same name was deleted shortly before: for about a second, servers
-        remember the old password.
+        The user can log in immediately. The exception is a login name that was deleted just before: servers remember
+        the old password for about a second.
 
-        If the user exists with the same password, nothing changes; with another password, this raises `UserExists`.
+        If the user already exists with the same password, nothing changes. If the user exists with a different
+        password, this raises `UserExists`.
         """
         await self._sender.send(users.create(login, password, full_name, groups), credentials)
 
@@ -122,21 +128,21 @@ class Admin:
         await self._sender.send(users.enable(login), credentials)
 
     async def disable_user(self, login: str, *, credentials: Credentials | None = None) -> None:
-        """Prevent a user from logging in until `enable_user`. Raises `UserNotFound`."""
+        """Prevent a user from logging in until you call `enable_user`. Raises `UserNotFound`."""
         await self._sender.send(users.disable(login), credentials)
 
     async def delete_user(self, login: str, *, credentials: Credentials | None = None) -> None:
-        """Delete a user. The name can be used again. Raises `UserNotFound`."""
+        """Delete a user. The login name can be reused. Raises `UserNotFound`."""
         await self._sender.send(users.delete(login), credentials)
 
     async def reset_password(self, login: str, password: str, *, credentials: Credentials | None = None) -> None:
-        """Set a user's password as an admin, without the current one. Raises `UserNotFound`."""
+        """Set a user's password as an admin. The current password is not needed. Raises `UserNotFound`."""
         await self._sender.send(users.reset_password(login, password), credentials)
 
     async def change_password(self, login: str, *, current: str, new: str) -> None:
-        """Change a user's password as that user, with the current one.
+        """Change a user's password, authenticating as that user with the `current` password.
 
-        Raises `UserNotFound`, and `NotAuthenticated` if `current` is wrong or the user is disabled.
+        Raises `UserNotFound`. Raises `NotAuthenticated` if `current` is wrong or the user is disabled.
         """
         await self._sender.send(users.change_password(login, current, new), Credentials(login, current))
 
@@ -153,15 +159,22 @@ class Admin:
     async def projection_state(self, name: str, *, partition: str = "", credentials: Credentials | None = None) -> Any:
         """Return the state of a projection, or of one of its partitions, as parsed JSON.
 
-        None means that it has no state, like the standard projections. Where only gRPC is offered, so does an empty
-        object. Raises `ProjectionNotFound`, and `ProjectionFaulted` after a second if its query does not compile.
-        If it has failed at an event or is stopped, you get the last state. While its status shows that it is being
-        loaded, as after an election, the call waits, and raises `NotReady` after `operation_timeout`.
+        Returns None if the projection has no state, as is the case for the standard projections. If the server is
+        reachable only over gRPC, a state that is an empty object is also returned as None. For a projection that is
+        stopped or has failed on an event, the result is the last state.
+
+        While the projection's status shows that it is being loaded, for example after an election, the call waits. If
+        loading takes longer than `operation_timeout`, the call raises `NotReady`.
+
+        Raises `ProjectionNotFound`. If the query does not compile, raises `ProjectionFaulted` after one second.
         """
         return await self._sender.send(projections.read("state", name, partition), credentials)
 
     async def projection_result(self, name: str, *, partition: str = "", credentials: Credentials | None = None) -> Any:
-        """Return the result of a projection: its state after `transformBy` and `filterBy`. See `projection_state`."""
+        """Return the result of a projection, which is its state after `transformBy` and `filterBy`.
+
+        The arguments, the meaning of None and the errors are the same as for `projection_state`.
+        """
         return await self._sender.send(projections.read("result", name, partition), credentials)
 
     async def ensure_projection(
@@ -175,15 +188,18 @@ class Admin:
         watch: float = _WATCH,
         credentials: Credentials | None = None,
     ) -> Literal["created", "updated", "unchanged"]:
-        """Create a projection, or update it if its query or `emit` differ, and return what was done.
+        """Create a projection, or update it if its query or `emit` option differs. Return which of these happened.
 
-        Call it whenever your program starts; several replicas may do so at once. An update keeps the state, but a
-        query with other sources or event types can get old events: pass `reset` to start over. A stopped projection
-        stays stopped. Line endings make no difference.
+        Call this method whenever your program starts. Several replicas may call it at the same time. Differences in
+        line endings do not count as a change of the query. A stopped projection stays stopped.
 
-        The other arguments are those of `create_projection`. An update cannot change `track_emitted_streams`, so
-        another value than the stored one raises `InvalidArgument`; None accepts either. Raises `ProjectionFaulted` as
-        `create_projection` does, also if nothing had to be changed.
+        An update keeps the projection's state. If the new query has different sources or event types, the projection
+        can receive old events. Pass `reset=True` to restart it from the beginning after an update.
+
+        The other arguments are the same as for `create_projection`. An update cannot change `track_emitted_streams`, so
+        a value that differs from the stored value raises `InvalidArgument`. None accepts either stored value.
+
+        Raises `ProjectionFaulted` as `create_projection` does, even if the projection was unchanged.
         """
         deployment = Deployment(self._sender, credentials, name, watch)
         return await deployment.ensure(query, emit=emit, track=track_emitted_streams, reset=reset)
@@ -199,15 +215,18 @@ class Admin:
         watch: float = _WATCH,
         credentials: Credentials | None = None,
     ) -> None:
-        """Create a continuous projection from a query in JavaScript, and start it.
+        """Create a continuous projection from a JavaScript query, and start it.
 
         `emit` allows the query to call `emit`, `linkTo` and `linkStreamTo`. With `track_emitted_streams`, the server
-        notes those streams, so that `delete_projection` can delete them. With `enabled=False` it is not started, which
-        needs the web interface. Raises `ProjectionExists` and `ProjectionsNotRunning`.
+        records the emitted streams, so that `delete_projection` can delete them. With `enabled=False`, the projection
+        is created but not started. That option requires the server's web interface.
 
-        Servers accept any query, and fault the projection afterwards. So this call watches it until it has caught up,
-        for at most `watch` seconds, and raises `ProjectionFaulted` with the server's reason. The faulted projection
-        stays, and an update repairs it.
+        Servers accept any query, and mark the projection as faulted only afterwards. This method therefore polls the
+        projection until it has caught up, for at most `watch` seconds. If the projection faults in that time, the
+        method raises `ProjectionFaulted` with the server's reason. The faulted projection stays on the server, and you
+        can fix it with an update.
+
+        Also raises `ProjectionExists` and `ProjectionsNotRunning`.
         """
         operation = projections.create(
             name, query, emit=emit, track_emitted_streams=track_emitted_streams, enabled=enabled
@@ -223,10 +242,12 @@ class Admin:
         watch: float = _WATCH,
         credentials: Credentials | None = None,
     ) -> None:
-        """Replace the query of a projection. It keeps its state, and with None its `emit`.
+        """Replace the query of a projection, and keep its state.
 
-        A query with other sources or event types can get old events, so follow such an update with `reset_projection`.
-        Raises `ProjectionNotFound`, and `ProjectionFaulted` as `create_projection` does.
+        With `emit=None`, the `emit` option stays unchanged. If the new query has different sources or event types, the
+        projection can receive old events, so call `reset_projection` after such an update.
+
+        Raises `ProjectionNotFound`. Raises `ProjectionFaulted` as `create_projection` does.
         """
         await Deployment(self._sender, credentials, name, watch).change(projections.update(name, query, emit=emit))
 
@@ -239,10 +260,10 @@ class Admin:
         delete_checkpoint_stream: bool = False,
         credentials: Credentials | None = None,
     ) -> None:
-        """Stop a projection of your own and delete it, with those of its streams that you name.
+        """Stop and delete a user-defined projection. The `delete_*` options also delete its streams.
 
-        Emitted streams are deleted only if they were tracked. Servers refuse to delete an aborted projection, so that
-        one first runs for a moment. Raises `ProjectionNotFound`.
+        Emitted streams are deleted only if the projection was created with `track_emitted_streams`. Servers do not
+        delete an aborted projection, so this method first runs such a projection briefly. Raises `ProjectionNotFound`.
         """
         await Deployment(self._sender, credentials, name).delete(
             delete_emitted_streams=delete_emitted_streams,
@@ -255,8 +276,8 @@ class Admin:
     ) -> None:
         """Start a projection. It resumes where it stopped. Raises `ProjectionNotFound`.
 
-        A faulted projection usually faults again. With `watch`, that raises `ProjectionFaulted`, as in
-        `create_projection`.
+        A faulted projection usually faults again. If you pass `watch`, in seconds, this method polls the projection and
+        raises `ProjectionFaulted` as `create_projection` does.
         """
         if watch is None:
             await self._sender.send(projections.enable(name), credentials)
@@ -268,38 +289,51 @@ class Admin:
         await self._sender.send(projections.disable(name), credentials)
 
     async def abort_projection(self, name: str, *, credentials: Credentials | None = None) -> None:
-        """Stop a projection without a checkpoint. It resumes at its last one. Raises `ProjectionNotFound`."""
+        """Stop a projection without writing a checkpoint.
+
+        When the projection is enabled again, it resumes from its last checkpoint. Raises `ProjectionNotFound`.
+        """
         await self._sender.send(projections.abort(name), credentials)
 
     async def reset_projection(self, name: str, *, credentials: Credentials | None = None) -> None:
         """Restart a projection from the beginning, so that it writes its output again.
 
-        When it first writes to a stream again, that hides the stream's old events and removes its rights and limits:
-        set them again. Other streams keep their old events until you delete them. Raises `ProjectionNotFound`,
-        and `InvalidArgument` for a projection of engine 2, which servers cannot reset.
+        The projection's first write to a stream after the reset hides that stream's old events. It also removes the
+        stream's permissions and limits, so set them again. Streams that the projection does not write to again keep
+        their old events until you delete them.
+
+        Raises `ProjectionNotFound`. Raises `InvalidArgument` for a projection that uses engine 2, because servers
+        cannot reset such a projection.
         """
         await Deployment(self._sender, credentials, name).reset()
 
     # --- groups of persistent subscriptions
 
     async def groups(self, stream: str | None = None, *, credentials: Credentials | None = None) -> list[GroupSummary]:
-        """Return all groups, or those of one stream. Groups on the whole log have the stream "$all"."""
+        """Return all persistent subscriptions (groups), or only those of `stream`.
+
+        For groups that subscribe to all events, the stream is "$all".
+        """
         return await self._sender.send(groups.list_all(stream), credentials)
 
     async def group(self, stream: str, group: str, *, credentials: Credentials | None = None) -> GroupDetails:
-        """Return one group with its settings and consumers. Raises `GroupNotFound`."""
+        """Return a persistent subscription (group) with its settings and consumers. Raises `GroupNotFound`."""
         return await self._sender.send(groups.look_up(stream, group), credentials)
 
     async def replay_parked(
         self, stream: str, group: str, *, stop_at: int | None = None, credentials: Credentials | None = None
     ) -> None:
-        """Deliver the parked events of a group again, or only those before the parked event number `stop_at`.
+        """Deliver the parked events of a persistent subscription (group) again.
 
-        Parked events are in the stream `$persistentsubscription-STREAM::GROUP-parked`. Replayed events are only in
-        the server's memory until they are handled: a restart, an election or an update loses them, so replay while a
-        consumer runs. A smaller `stop_at` than an earlier one parks the events in between again. With 0 nothing is
-        replayed, and it is only checked that the group exists.
+        Parked events are stored in the stream `$persistentsubscription-STREAM::GROUP-parked`. With `stop_at`, only the
+        events before that event number in the parked stream are replayed. If `stop_at` is smaller than in an earlier
+        replay, the events between the two numbers are parked again. `stop_at=0` replays nothing, and only checks that
+        the group exists.
 
-        Raises `GroupNotFound`, and `Unsupported` for `stop_at` on servers before 20.10, which would replay all of them.
+        Replay only while a consumer is running. Until replayed events are handled, the server keeps them only in
+        memory, so a restart, an election or an update of the group loses them.
+
+        Raises `GroupNotFound`. Raises `Unsupported` if you pass `stop_at` to a server before 20.10, because such a
+        server would replay all parked events.
         """
         await self._sender.send(groups.replay_parked(stream, group, stop_at), credentials)

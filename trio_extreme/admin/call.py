@@ -88,7 +88,7 @@ class Call:
 
     def rejected(self) -> NotAuthenticated:
         """Return the error for wrong credentials."""
-        remedy = "check the password, and whether it is disabled"
+        remedy = "check the password, and whether the user is disabled"
         return NotAuthenticated(f"{self.action}: the server does not accept {self._who}: {remedy}")
 
     @property

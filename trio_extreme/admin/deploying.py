@@ -98,7 +98,7 @@ class Deployment:
                 continue
             if details.mode != "Continuous":
                 raise InvalidArgument(
-                    f"name: {name!r} is taken by a projection that is not continuous; delete that one"
+                    f"name: {name!r} is taken by a projection that is not continuous; delete that projection first"
                 )
             definition = await self._send(projections.read_definition(name))
             if definition is None and not details.is_faulted:
@@ -115,7 +115,9 @@ class Deployment:
             else:
                 await self._update(query, emit=emit, reset=reset)
                 return "updated"
-        raise OperationTimedOut(f"deploying projection {name!r}: the server has it, but has not stored its query")
+        raise OperationTimedOut(
+            f"deploying projection {name!r}: the projection exists, but the server has not stored its query"
+        )
 
     async def _create(self, create: Operation[None]) -> bool:
         """Return False if another replica was faster."""
@@ -165,9 +167,9 @@ class Deployment:
 
     def _not_resettable(self, argument: str) -> InvalidArgument:
         return InvalidArgument(
-            f"{argument}: projection {self._name!r} has engine 2, which keeps its state at a reset, so nothing was "
-            "changed; to start over, create it under another name with engineversion=2, and delete this one. "
-            "The new one emits all events again"
+            f"{argument}: projection {self._name!r} has engine 2, which keeps its state when it is reset, so nothing "
+            "was changed; to start over, create the projection under another name with engineversion=2, and delete "
+            "the old projection. The new projection emits all events again"
         )
 
     def _is_as_wanted(
@@ -178,7 +180,7 @@ class Deployment:
         if track is not None and definition.track_emitted_streams not in (None, track):
             raise InvalidArgument(
                 f"track_emitted_streams: projection {self._name!r} was created with {not track}, and an update cannot "
-                "change that; delete it first, or leave the argument out"
+                "change that; delete the projection first, or omit the argument"
             )
         return definition.emit == emit and normalize_query(definition.query) == normalize_query(query)
 

@@ -8,12 +8,12 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class UserDetails:
-    """A user of the server."""
+    """A user account on the server."""
 
     login: str
     full_name: str
-    #: The user's groups. Members of `$admins` may do everything. Each user is also in a group of their own name, which
-    #: is not listed.
+    #: The groups that the user belongs to. Members of `$admins` have all permissions. Every user also belongs to a
+    #: group with the user's own name, which is not listed here.
     groups: Sequence[str]
     #: True if the user cannot log in.
     disabled: bool
@@ -24,27 +24,27 @@ class ProjectionDetails:
     """A projection and its status."""
 
     name: str
-    #: The server's own words: "Running", "Stopped", "Faulted", or a combination with states in between.
+    #: The status as the server reports it: "Running", "Stopped", "Faulted", or a combination with intermediate states.
     status: str
-    #: Why it has this status, if the server says; for a faulted projection, the error.
+    #: The reason for the status, if the server reports one. For a faulted projection, this is the error.
     reason: str
     #: "Continuous", "OneTime" or "Transient".
     mode: str
-    #: Its position, in the server's own notation.
+    #: The projection's position, in the server's notation.
     position: str
-    #: Percentage of the work that is done; -1 if unknown.
+    #: The progress in percent, or -1 if it is unknown.
     progress: float
-    #: How often it has been changed or reset.
+    #: The number of times that the projection has been changed or reset.
     version: int
-    #: Events processed since it was started.
+    #: The number of events processed since the projection was last started.
     processed: int
 
     @property
     def is_running(self) -> bool:
-        """True if it processes new events."""
+        """True if the projection is processing new events."""
         return self.status.startswith("Running")
 
     @property
     def is_faulted(self) -> bool:
-        """True if it has failed; `reason` says why."""
+        """True if the projection has failed. `reason` contains the error."""
         return "Faulted" in self.status

@@ -107,7 +107,7 @@ def read(kind: Literal["state", "result"], name: str, partition: str) -> Operati
                     request, f"Projections/{kind.title()}", name=name, partition=partition or ""
                 )
             except ProtocolError as error:
-                error.add_note("a value that is nested more than about 30 deep needs the web interface")
+                error.add_note("a value that is nested more than about 30 levels deep needs the web interface")
                 raise NotOverGrpc(error) from None
         value = _from_protobuf(getattr(answer, kind))
         if value != {}:
@@ -211,7 +211,7 @@ def create(name: str, query: str, *, emit: bool, track_emitted_streams: bool, en
     query = check_query(query)
     _check_flags(emit=emit, track_emitted_streams=track_emitted_streams, enabled=enabled)
     if track_emitted_streams and not emit:
-        raise InvalidArgument("track_emitted_streams: it needs emit=True")
+        raise InvalidArgument("track_emitted_streams: this option needs emit=True")
     parameters = _parameters(name=name, type="JS", enabled=enabled, emit=emit)
     if track_emitted_streams:
         parameters += "&trackemittedstreams=true"
@@ -258,7 +258,9 @@ def update(name: str, query: str, *, emit: bool | None) -> Operation[None]:
 def delete(name: str, **streams: bool) -> Operation[None]:
     """`streams` are the options of the gRPC method, such as `delete_state_stream`."""
     if name in _STANDARD:
-        refuse("name", "that of a projection of your own", name, "disable_projection() stops a standard one")
+        refuse(
+            "name", "the name of a user-defined projection", name, "disable_projection() stops a standard projection"
+        )
     _check_flags(**streams)
     flags = {"delete" + key.removeprefix("delete").title().replace("_", ""): True for key, on in streams.items() if on}
     request = about_projection("deleting", name, "DELETE", f"?{_parameters(**flags)}" if flags else "")

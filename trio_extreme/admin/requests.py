@@ -118,7 +118,7 @@ def escape(argument: str, name: str) -> str:
     """
     utf8_size(argument, name)
     if name in ("", ".", ".."):
-        refuse(argument, "a name that can be in a path", name)
+        refuse(argument, "a name that can be used in a URL path", name)
     return quote(quote(name, safe="$"), safe="$")
 
 
@@ -137,7 +137,7 @@ def check_password(argument: str, login: str, password: str) -> None:
 
 def user_profile(full_name: str, groups: Iterable[str]) -> dict[str, object]:
     if isinstance(groups, str) or not isinstance(groups, Iterable):
-        refuse("groups", "several names, like ('staff',)", groups)
+        refuse("groups", "a collection of names, such as ('staff',)", groups)
     utf8_size("full_name", full_name)
     names = list(groups)
     if any(utf8_size("groups", name) == 0 for name in names):

@@ -35,7 +35,7 @@ async def check_grpc(
         raise ConnectionLost(str(lost))
     if waiting.cancelled_caught and has_http2:
         raise ConnectionLost(
-            f"it speaks HTTP/2, but answers no call within {seconds:g} s: if it is a proxy, read its log"
+            f"the peer speaks HTTP/2, but answers no call within {seconds:g} s: if it is a proxy, read its log"
         )
     if waiting.cancelled_caught or lost is not None:
         raise ConnectionLost(f"{lost or f'no answer within {seconds:g} s'}: {_NO_ANSWER}")
@@ -57,7 +57,7 @@ def _check_answer(call: ClientCall) -> None:
     if error is None or (isinstance(error, CallFailed) and error.status in _NEEDS_CREDENTIALS):
         return
     if not isinstance(error, CallFailed):
-        raise ConnectionLost(f"{error}: if it is a proxy, read its log")
+        raise ConnectionLost(f"{error}: if the peer is a proxy, read its log")
     if error.http_status is None:
         sender = repr(error.server) if error.server else "the peer"
         raise ConnectionLost(f"{sender} answers with gRPC status {error.status}, {error.details[:200]!r}: read its log")

@@ -52,10 +52,13 @@ listener, result, entries.
 def listeners(
     *, database: Database | None, action: str | None, name: str | None, events: tuple[str, ...], is_all: bool, yes: bool
 ) -> int:
-    """Print each listener and partition of a database: where it runs, its lag, its last error and its dead letters.
+    """Show each listener and partition in a database: its replica, lag, last error and dead letters.
 
-    Only listeners in run_listeners() publish their status; that of any other is unknown. ACTION is dead-letters, retry
-    or discard, for the listener NAME. The first two apply to all its dead letters, unless you name some events.
+    Only listeners that run in run_listeners() publish their status. Other listeners are shown as unknown.
+
+    ACTION is dead-letters, retry or discard, and applies to the dead letters of the listener NAME. dead-letters lists
+    them, and retry requests a retry. Both apply to all dead letters, unless you name events as STREAM/NUMBER. discard
+    requires either events or --all.
     """
     if database is None:
         raise click.UsageError("name the database of the read models, with --postgres or --sqlite.")
@@ -84,7 +87,10 @@ async def _show(database: Database) -> None:
     if not views:
         notice("no listener has stored anything in this database")
     if any(view.state == UNKNOWN for view in views):
-        notice(f"unknown: it is stopped, runs outside run_listeners(), or has not reported within {STALE_AFTER:g} s")
+        notice(
+            "unknown: the listener is stopped, runs outside run_listeners(), "
+            f"or has not reported within {STALE_AFTER:g} s"
+        )
     for name in dict.fromkeys(view.listener for view in views if view.dead_letters):
         notice(f"see trio-extreme listeners {database.flag} dead-letters -- {quote(name)}")
 
@@ -128,7 +134,7 @@ async def _find(database: Database, name: str, events: Sequence[str]) -> list[De
     entries, wanted = list(map(entry_of, overview.dead_letters.get(name, []))), set(events)
     if missing := wanted - set(map(_event_of, entries)):
         hint = f"trio-extreme listeners {database.flag} dead-letters -- {quote(name)}"
-        raise CommandFailed(f"{min(missing)} is no dead letter of {name!r}; nothing was changed", hint)
+        raise CommandFailed(f"{min(missing)} is not a dead letter of {name!r}; nothing was changed", hint)
     return [entry for entry in entries if not wanted or _event_of(entry) in wanted]
 
 
@@ -153,4 +159,4 @@ def _event_of(entry: DeadLetterEntry) -> str:
 
 
 def _cause_of(entry: DeadLetterEntry) -> str:
-    return "(the event is gone)" if entry.is_gone else entry.error or "(waits for an earlier one)"
+    return "(the event is gone)" if entry.is_gone else entry.error or "(waits for an earlier event)"

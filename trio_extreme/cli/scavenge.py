@@ -46,24 +46,26 @@ _EPILOG = """\
 \b
   trio-extreme scavenge --url esdb://admin@new:2113
 
-Keys of a JSON line, one for each node that has finished: node, id (of its last
-scavenge; null on servers that answer without one), space_saved (in bytes; it can
-be negative).
+There is one JSON line for each node that has finished. Its keys: node, id (of the
+node's last scavenge, or null if the server reports no id), space_saved (in bytes,
+can be negative).
 """
 
 
-@click.command(short_help="Remove deleted and expired events for good.", epilog=_EPILOG)
+@click.command(short_help="Permanently remove deleted and expired events.", epilog=_EPILOG)
 @json_option
 @url_option
 async def scavenge(target: Target) -> None:
-    """Remove deleted, truncated and expired events from the log for good, and wait until the server has finished.
+    """Permanently remove deleted, truncated and expired events from the log, and wait until the server has finished.
 
-    Exit code 0 means that all that was deleted before the command began is gone from every node, apart from the
-    exceptions that it prints. That can take three scavenges on each node. In a cluster it visits the nodes one after
-    another. If a scavenge is running already, it waits for that one and then starts its own. It needs a member of
-    $admins or $ops. Ctrl-C ends only the waiting: the node goes on.
+    Exit code 0 means that everything deleted before the command started is gone from every node, apart from the
+    exceptions that the command prints. This can take three scavenges per node. In a cluster, the nodes are scavenged
+    one at a time. If a scavenge is already running, the command waits for it and then starts a new scavenge.
 
-    The last event of each stream stays in $all. To erase it, append a harmless event before you delete the stream.
+    The user must be a member of $admins or $ops. Ctrl-C only stops the command: the node continues to scavenge.
+
+    The last event of each stream stays in $all. To erase that event, append a harmless event before you delete the
+    stream.
     """
     async with connect(target):
         with waiting_for(f"the gossip of {target.address}"):
@@ -143,7 +145,9 @@ async def _find_members(settings: Settings) -> list[Member]:
             if members := [one for one in await discovery.ask(seed) if one.state != "Manager"]:
                 return members if settings.is_cluster or len(members) > 1 else []
     if settings.is_cluster:
-        raise CommandFailed(f"no node of {settings.address} lists the others", "the same command again", NO_CONNECTION)
+        raise CommandFailed(
+            f"no node of {settings.address} lists the cluster's nodes", "the same command again", NO_CONNECTION
+        )
     notice(f"no gossip was found for {settings.address}: if it is part of a cluster, the other nodes are not scavenged")
     return []
 

@@ -33,13 +33,14 @@ _EPILOG = f"""\
   trio-extreme translate eventstore://admin@old:1113 esdb://admin@new:2113 '41@$ce-order'
   trio-extreme translate backup.jsonl esdb://admin@new:2113 --sqlite shop.db totals
 
-The passwords come from TRIO_EXTREME_PASSWORD and {TARGET_PASSWORD}, or
-you are asked for them. That of PostgreSQL comes from PGPASSWORD.
+The passwords come from TRIO_EXTREME_PASSWORD and {TARGET_PASSWORD}. If
+they are not set, the command prompts for them. The PostgreSQL password comes from
+PGPASSWORD.
 
 Keys of an output line: given (the checkpoint or name), checkpoint (on the target).
 """
 _NEWER_HINT = (
-    "emptying each read model and removing its checkpoint, so that its listener builds it again; "
+    "emptying each read model and removing its checkpoint, so that its listener rebuilds the read model; "
     "or the same command with --partial, which keeps the read models and lets them continue at the end of the backup"
 )
 
@@ -52,24 +53,29 @@ def _parse_source(text: str) -> Settings | Path:
 @click.argument("source", type=_parse_source)
 @click.argument("target", type=parse_url)
 @click.argument("given", nargs=-1, required=True, metavar="CHECKPOINT...|NAME...")
-@click.option("--file", metavar="FILE", help="The file of a FileCheckpoints.")
-@click.option("--sqlite", metavar="FILE", help="The file of a SqliteCheckpoints.")
-@click.option("--postgres", metavar="DSN", help="The database of a PostgresCheckpoints.")
+@click.option("--file", metavar="FILE", help="The file of a FileCheckpoints store.")
+@click.option("--sqlite", metavar="FILE", help="The file of a SqliteCheckpoints store.")
+@click.option("--postgres", metavar="DSN", help="The database of a PostgresCheckpoints store.")
 @click.option(
     "--partial",
     "is_partial",
     is_flag=True,
-    help="Accept a backup that is incomplete, edited, or older than a checkpoint, which then moves back to its end.",
+    help="Accept a backup that is incomplete, edited, or older than a checkpoint. "
+    "A newer checkpoint is set back to the end of the backup.",
 )
 @json_option
 def translate(
     *, source: Settings | Path, target: Settings, given: tuple[str, ...], is_partial: bool, **stores: str | None
 ) -> int:
-    """Print the checkpoints on TARGET for those on SOURCE, such as 'C:1250/P:1250@$all' and '41@$ce-order'.
+    """Translate checkpoints of SOURCE, such as 'C:1250/P:1250@$all' or '41@$ce-order', to checkpoints of TARGET.
 
-    SOURCE is the server that was copied, or the file that was restored. With a store, give the names of stopped
-    listeners: their checkpoints are replaced in it, each once, however often you run this. If one cannot be
-    translated, it is named, the others are translated, and the exit code is 1.
+    SOURCE is the server that was copied, or the backup file that was restored. By default, the command prints the
+    translation of each CHECKPOINT.
+
+    With --file, --sqlite or --postgres, pass the names of stopped listeners instead. The command replaces their
+    checkpoints in that store. Each checkpoint is translated only once, so it is safe to run the command again.
+
+    If a checkpoint cannot be translated, the command reports it, translates the others, and exits with code 1.
     """
     chosen = {kind: where for kind, where in stores.items() if where is not None}
     if len(chosen) > 1:
@@ -123,7 +129,7 @@ async def _translate(
         msg = f"{counted(len(refusals), 'checkpoint')} newer than the backup, and not translated"
         raise CommandFailed(msg, _NEWER_HINT)
     if refusals:
-        hint = "what is said above for each, before you start its listener"
+        hint = "the remedy shown above for each checkpoint, before you start its listener"
         if any(isinstance(error, NewerThanBackup) for error in refusals):
-            hint += f". For those that are newer than the backup, try {_NEWER_HINT}"
+            hint += f". For checkpoints that are newer than the backup, try {_NEWER_HINT}"
         raise CommandFailed(f"{counted(len(refusals), 'checkpoint')} not translated", hint)

@@ -16,20 +16,20 @@ _EPILOG = """\
 \b
   trio-extreme verify backup.jsonl.gz
 
-Keys of the output line: lines (how many the backup has), newest (the time of its
-newest event, or null).
+Keys of the output line: lines (the number of lines in the backup), newest (the
+time of its newest event, or null).
 """
 _HINT = "a new backup with `trio-extreme export '$all'`"
 
 
-@click.command("verify", short_help="Check that a backup is whole.", epilog=_EPILOG)
+@click.command("verify", short_help="Check that a backup is complete.", epilog=_EPILOG)
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, allow_dash=True), required=False)
 @json_option
 def verify(*, file: str | None) -> int:
-    """Check that FILE or standard input is a whole backup, as `trio-extreme export '$all'` printed it.
+    """Check that FILE or standard input is a complete backup, exactly as `trio-extreme export '$all'` printed it.
 
-    It needs no server and writes no file. The exit code is 0 only if the backup is complete and unchanged. The time of
-    its newest event shows when it was made: then, or later if the server was idle.
+    The command needs no server and writes no file. The exit code is 0 only if the backup is complete and unchanged. The
+    command also prints the time of the newest event. The backup was made at that time, or later if the server was idle.
     """
     return run(partial(_verify, file))
 

@@ -105,7 +105,7 @@ class Admission:
                 msg = f"the target was filled with other options ({options}); {remedy}, or copy to an empty server"
                 raise CopyStopped(msg, PROGRESS)
         if pair.record.entries and not (pair.entries or pair.opposite or self.merge):
-            msg = f"the target was filled from another server; to add this one to it, use {MERGE}"
+            msg = f"the target was filled from another server; to add this source to it, use {MERGE}"
             raise CopyStopped(msg, PROGRESS)
 
     def _refuse_other_options(self, entry: Entry) -> None:
@@ -140,8 +140,8 @@ class Admission:
             await warn_of_lost_input(pair.source, self.notice, copies_emitted=entry.emitted)
         if self.keep_order and not entry.ordered:
             self.notice(
-                "the target's log has another order than the source's: the streams that a run adds come after those "
-                "of the earlier one, and --unordered keeps only the order in each stream"
+                "the target's log has another order than the source's: streams that a later run adds come after those "
+                "of the earlier one, and --unordered keeps the order only within each stream"
             )
         if entry.leaves_out and not self.selection.leaves_out:
             self.notice("an earlier run has left out events that were too large; --check names their streams")
@@ -151,7 +151,7 @@ class Admission:
         if has_count and (count := await count_placeholders(pair.source, self.selection.includes_events)):
             self.notice(
                 f"{count:,} hidden placeholder{'s' * (count > 1)} will take the numbers of events that the source "
-                "has lost; --renumber does without them, and changes event numbers"
+                "has lost; --renumber avoids placeholders, but changes event numbers"
             )
 
 

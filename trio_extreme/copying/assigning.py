@@ -138,7 +138,7 @@ class Assigner:
         stream, number = event.stream, event.original.number
         for earlier in await self._source.read(stream, number - 1, min(size, _SAMPLE), backwards=True):
             if earlier.number >= number - size and self._selection.convert(earlier, stream) is not None:
-                problem = f"it should have event {earlier.number} of the source, and ends at {last}"
+                problem = f"it should have event {earlier.number} of the source, but ends at {last}"
                 msg = f"stream {stream!r} has lost events on the target: {problem}; copy to an empty server"
                 raise CopyStopped(msg, stream)
 

@@ -32,14 +32,17 @@ async def translate_checkpoint(
 async def translate_checkpoint(
     source: Connection, target: Connection, stream: str, checkpoint: int | Position
 ) -> int | Position:
-    """Return the checkpoint on the target for one on the source, after a copy. It writes nothing.
+    """Return the checkpoint on the target that corresponds to a checkpoint on the source. Call this after a copy.
 
-    `checkpoint` is a `Position` if `stream` is `$all`, otherwise the number of the last handled event. In a projected
-    stream, such as `$ce-order`, the result is -1 if the target has none of the handled events: read it from its start.
+    This function writes nothing. If `stream` is `$all`, `checkpoint` is a `Position`. Otherwise it is the event number
+    of the last handled event. For a stream that a projection writes, such as `$ce-order`, the result is -1 if the
+    target has none of the handled events. In that case, read the stream from the start.
 
-    Raises `CheckpointError` if handled events are not copied yet, if the target's projection has not reached them, or
-    if a copy without order has mixed them with unhandled ones. It logs a warning if the consumer can get emitted events
-    a second time.
+    Logs a warning if the consumer can receive emitted events a second time. Raises `CheckpointError` in these cases:
+
+    - Some handled events have not been copied yet.
+    - The target's projection has not reached the handled events.
+    - An unordered copy has interleaved handled and unhandled events.
     """
     if stream == ALL and not isinstance(checkpoint, Position):
         refuse("checkpoint", "a Position, because the stream is $all", checkpoint)
@@ -52,16 +55,18 @@ async def translate_checkpoint(
 async def move_checkpoints(
     source: Connection, target: Connection, checkpoints: Checkpoints, names: Iterable[str]
 ) -> dict[str, str]:
-    """Translate the checkpoints of these listeners inside their store, and return what it then holds for them.
+    """Translate the stored checkpoints of the named listeners, and replace them in the checkpoint store.
 
-    The listeners must be stopped. Each checkpoint is translated once, however often this is called or cancelled: the
-    store has a marker for it under `NAME:moved`. One that was translated for a target that you have abandoned is
-    translated again from what it was on the source. The partitions of a listener are translated together, and
-    returned as a JSON list.
+    Stop the listeners first. The result maps each name to the checkpoint that the store now holds. The partitions of a
+    listener are translated together, and their checkpoints are returned as a JSON list.
 
-    Raises `CheckpointError` for a name without a checkpoint, for a listener that has gone on with another server or has
-    dead letters, and as `translate_checkpoint` does. The error names each such listener, and the others are translated
-    all the same.
+    This function is idempotent, even if it is cancelled: it records each translation in the store, in a marker named
+    `NAME:moved`. If a checkpoint was translated for a target that you have since abandoned, it is translated again from
+    its original value on the source.
+
+    Raises `CheckpointError` if a name has no checkpoint, if a listener has continued on another server, if a listener
+    has dead letters, and in the same cases as `translate_checkpoint`. The error names every affected listener. The
+    checkpoints of the other listeners are still translated.
     """
     if isinstance(names, str):
         refuse("names", "a list of names", names)
@@ -83,7 +88,9 @@ async def open_positions(source: Connection | Source, target: Connection) -> Pos
     """Return the translator for a copy that has been made. Raises `CheckpointError` if there was none."""
     pair = await find_pair(source, target)
     if not pair.entries:
-        raise CheckpointError("the target has no record of a copy from this source; copy first, and check the order")
+        raise CheckpointError(
+            "the target has no record of a copy from this source; copy first, and check the order of source and target"
+        )
     return Positions(pair, await _find_uncopied(pair))
 
 
@@ -139,8 +146,8 @@ async def _refuse_dead_letters(store: Checkpoints, name: str, where: str) -> Non
     session = own_session(store, name) if can_keep_dead_letters(store) else None
     if session is not None and (entries := await DeadLetterTable(session).count()):
         raise CheckpointError(
-            f"{where} is not translated: its listener has dead letters ({entries:,}), which name events of the source; "
-            "run it on the source until they are handled, discard them, or rebuild it"
+            f"{where} is not translated: its listener has dead letters ({entries:,}), which refer to events of the "
+            "source; run the listener on the source until they are handled, discard them, or rebuild the listener"
         )
 
 
@@ -160,7 +167,9 @@ class Mover:
         async with store.hold(name), store.hold(marker_name):
             stored = await load_whole(store, name)
             if stored is None:
-                raise CheckpointError(f"{where} does not exist; give only the names of listeners that have stored one")
+                raise CheckpointError(
+                    f"{where} does not exist; give only the names of listeners that have stored a checkpoint"
+                )
             marker = parse_marker(text, marker_name) if (text := await store.load(marker_name)) else None
             if marker is None:
                 marker = await self._translate(marker_name, stored, stored, where)
@@ -205,17 +214,17 @@ class Mover:
             return marker.original
         again = _AGAIN.format(marker_name)
         if is_unchanged:
-            problem = "its marker is about other servers, or from an earlier release that did not say which"
+            problem = "its marker is about other servers, or from an earlier release that did not record the servers"
             remedy = (
-                f"if {marker.original} was its checkpoint on this source, store that again, {again}; "
-                f"if it was translated for this source, only {again}"
+                f"if {marker.original} was its checkpoint on this source, store that value again, {again}; "
+                f"if the checkpoint was translated for this source, only {again}"
             )
         else:
             problem = "its listener has gone on since the last translation, perhaps with a server that was abandoned"
             remedy = f"if it last ran on the source, {again}; if on the target, it needs no translation"
         raise CheckpointError(
             f"{where} ({text}) is not translated: {problem}; {remedy}; "
-            "otherwise empty its read model and remove the checkpoint, so that it starts over"
+            "otherwise empty its read model and remove the checkpoint, so that the listener starts over"
         )
 
     async def _examine_moved(self, marker: Marker, marker_name: str, text: str, where: str) -> None:

@@ -75,7 +75,7 @@ class Conflicts:
             stream = changes.stream
             raise CopyStopped(
                 f"the source was filled from this target, and lacks the target's later changes to stream {stream!r}. "
-                f"If you have swapped source and target, swap them back; to copy all the same, use {MERGE}",
+                f"If you have swapped source and target, swap them back; to copy anyway, use {MERGE}",
                 stream,
             )
 
@@ -121,8 +121,10 @@ class Conflicts:
         if current is None or (self.merge and self.entry) or await self._has_lost_its_group(stream):
             return
         if await self._hides_events(stream, current):
-            remedy = f", or use {MERGE} if you have deleted them on purpose" if self.entry else ""
-            problem = f"stream {stream!r} was deleted or truncated on the target, and its numbers cannot be used again"
+            remedy = f", or use {MERGE} if you have deleted the events on purpose" if self.entry else ""
+            problem = (
+                f"stream {stream!r} was deleted or truncated on the target, and its event numbers cannot be reused"
+            )
             raise CopyStopped(f"{problem}; copy to an empty server{remedy}", stream)
 
     async def _has_lost_its_group(self, stream: str) -> bool:

@@ -161,7 +161,7 @@ def compare_definitions(pair: Pair, originals: Definitions, copies: Definitions)
 def _find_excuse(ours: Definition | None, theirs: Definition | None, copies: Definitions, *, has_emitted: bool) -> str:
     """Return why a projection need not be the same on the target, or nothing."""
     if not all(one.is_usual for one in (ours, theirs) if one is not None):
-        return "it is not a stored, continuous one in JavaScript"
+        return "it is not a stored, continuous JavaScript projection"
     if ours is None:
         return ""
     if is_engine_2(ours.stored) or (theirs is not None and is_engine_2(theirs.stored)):

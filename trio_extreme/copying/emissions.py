@@ -25,14 +25,18 @@ _INCLUDED = "stream {} is copied although a projection has emitted it; that proj
 _ENGINE_2 = (
     "{} has engine 2, so what it emits looks like the events of programs, and is copied. Do not create it on the "
     "target with the same query: it would emit them all again. Disable it on the source before the last cut-over, "
-    "because it holds events back until then. On the target, use a query that skips the events before the move"
+    "because it holds events back until it is disabled. On the target, use a query that skips the events from before "
+    "the migration"
 )
 _STOPPED = (
-    "{} is stopped, so the target will lack the streams that it has emitted, and copies of them would fault it when "
-    "it is enabled. {}; or keep the streams with --emitted, if no projection has to emit on the target"
+    "{} is stopped, so the target will lack the streams that it has emitted. Copies of those streams would fault "
+    "the projection when it is enabled. {}; or keep the streams with --emitted, if no projection has to emit on the "
+    "target"
 )
 _AT_THE_SOURCE = "Enable it on the source; or delete it there and keep its streams, which are then copied"
-_AFTER_A_RESTORE = "Enable it on the target, where it emits them again, also for events after its stop"
+_AFTER_A_RESTORE = (
+    "Enable it on the target, where it emits them again, including output for events after it was stopped"
+)
 
 
 class Emissions:

@@ -21,15 +21,15 @@ async def warn_of_lost_input(source: Source, notice: Callable[[str], object], *,
     try:
         projections = await read_projections(source)
     except AccessDenied as error:
-        notice(f"projections whose input has lost events cannot be named: {error}")
+        notice(f"projections whose input has lost events cannot be listed: {error}")
         return
     for projection, streams in (await find_lost_input(source, projections)).items():
-        effect, ways = "come to another state", "start its query from the old state in $init"
+        effect, ways = "reach a different state", "start its query from the old state in $init"
         # With another query on the target, a cut-over would list an update.
         ways += ", on the source too" * isinstance(source, Server)
         if projection.emits and not copies_emitted:
             effect = f"emit fewer events and {effect}"
-            ways = f"keep its streams with --emitted and do not run it there; or {ways}"
+            ways = f"keep its streams with --emitted and do not run it on the target; or {ways}"
         # A backup cannot be checked.
         shown = ", which --check shows" if isinstance(source, Server) else ""
         notice(

@@ -56,5 +56,5 @@ class LeftOutStreams:
             self._named.add(stream)
             self._notice(
                 f"stream {stream!r} is left out, because its name begins with $; "
-                "plain `trio-extreme import` writes it from its lines of an export"
+                "to copy it, pass its lines of an export to plain `trio-extreme import`"
             )

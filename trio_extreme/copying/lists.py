@@ -112,4 +112,4 @@ class NamedStreams:
             self._notice(self._describe(stream))
         else:
             self._has_more = True
-            self._notice(f"the same holds for more streams; the target's stream {self._name!r} lists them all")
+            self._notice(f"the same applies to more streams; the target's stream {self._name!r} lists them all")

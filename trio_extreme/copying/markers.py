@@ -95,7 +95,7 @@ def parse_marker(text: str, name: str) -> Marker:
         )
     except (ValueError, KeyError, AttributeError, InvalidArgument):
         problem = f"the marker {name!r} is damaged, so it is unknown whether its checkpoint was translated"
-        raise CheckpointError(f"{problem}; if that is one of the source, remove the marker") from None
+        raise CheckpointError(f"{problem}; if the checkpoint belongs to the source, remove the marker") from None
 
 
 async def find_landmarks(side: Source) -> Landmarks:

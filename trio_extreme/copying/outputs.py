@@ -143,7 +143,7 @@ class OutputComparison:
     async def _excuse(self, projections: Sequence[Projection]) -> str:
         """Return why these projections may have come to other results after an intact move, or nothing."""
         if any(one.name in self._varying for one in projections):
-            excuse = "the query gives other results at each run"
+            excuse = "the query gives different results on each run"
         elif not self._pair.is_ordered:
             excuse = "the copy did not keep the order of the input"
         else:
@@ -206,8 +206,9 @@ class OutputComparison:
             and not await self._target.guards_link_targets()
         ):
             self._notice(
-                "what links show is not compared: the source checks the rights on the event behind a link, and the "
-                "target may not; restrict streams of links, such as $ce-order, on the source and repeat the cut-over"
+                "what links show is not compared: the source checks permissions on the event that a link points to, "
+                "and the target may not; restrict streams of links, such as $ce-order, on the source and repeat the "
+                "cut-over"
             )
         for reason, streams in self._uncompared.items():
             self._notice(f"the events of {name_some(sorted(streams))} are not fully compared: {reason}")

@@ -24,20 +24,20 @@ UncopiedGroup: TypeAlias = tuple[str, str, PersistentSettings | None]
 """The stream and name of a group, and its settings unless they are some that this library would refuse."""
 
 BEGINS_AGAIN = (
-    "{} begins again, without its parked events: the target's projection emits that stream anew, so the group gets "
-    "the events that it has handled or parked too"
+    "{} begins again, without its parked events: the target's projection emits that stream again, so the group also "
+    "receives events that it has already handled or parked"
 )
 
 _MISCOUNTED = (
     "persistent subscription {!r} of {!r} has parked events ({:,}), but the target's own number will be {:,}: a server "
-    "counts them only when it loads a group that has a checkpoint. They can be replayed, and `trio-extreme group info` "
-    "counts them"
+    "counts them only when it loads a group that has a checkpoint. The events can be replayed, and "
+    "`trio-extreme group info` counts them"
 )
 
-_BEFORE_MOVE = "stop the writers first, let its consumers finish on the source, and then cut over"
+_BEFORE_MOVE = "stop the writers first, let the group's consumers finish on the source, and then cut over"
 _AFTER_RESTORE = (
     "to get them, delete the group after the last restore, and create it with its filter and `--start-from start` or"
-    " an earlier position; events that it has handled come again then"
+    " an earlier position; the group then also receives events that it has already handled"
 )
 
 

@@ -140,13 +140,14 @@ class Restrictions:
                     if _is_output(stream) and await self._is_unwritten(stream):
                         missing.append(stream)
             except AccessDenied as error:
-                self._notice(f"the rights and limits of stream {stream!r} are not copied: {error}")
+                self._notice(f"the permissions and limits of stream {stream!r} are not copied: {error}")
 
         await run_concurrently(copy_one, streams)
         if missing:
             self._notice(
-                f"no projection of the target has written {name_some(sorted(missing))} yet, and its first event will "
-                "remove the rights and limits; start the projection, and then repeat the cut-over or the restore"
+                f"no projection of the target has written {name_some(sorted(missing))} yet, and the first event in a "
+                "stream will remove its permissions and limits; start the projection, and then repeat the cut-over or "
+                "the restore"
             )
 
     async def _find_changed(self) -> set[str]:
@@ -175,8 +176,8 @@ class Restrictions:
             await wait_for_projections(self._target)
         except TrioExtremeError as error:
             self._notice(
-                f"streams that the target's projections write may show more than on the source: {error}; "
-                "repeat the cut-over or the restore when they have caught up"
+                f"streams that the target's projections write may expose more than on the source: {error}; "
+                "repeat the cut-over or the restore when the projections have caught up"
             )
             return False
         return True

@@ -287,4 +287,4 @@ class Server(Source):
                         await pages.send(events)
                         after = events[-1].position
             except NO_ANSWER as error:
-                logger.info("%s; reading on", error)
+                logger.info("%s; resuming the read", error)

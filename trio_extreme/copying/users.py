@@ -52,7 +52,7 @@ async def compare_users(pair: Pair) -> list[Mismatch[UserDetails]]:
         if not (was_deleted or (originals and copies)):
             reason = f"the {'target' if originals else 'source'} shows no users"
         elif ours is None and login == pair.target.login:
-            reason = "the copy logs in to the target with it"
+            reason = "the copy logs in to the target as this user"
         else:
             found.append(Mismatch(login, ours, theirs, describe_absence(subject, ours)))
             continue

@@ -96,7 +96,7 @@ class Verifier:
     def find_damage(self) -> str | None:
         """After the last line: return how the lines differ from what was exported, if that is known."""
         if self.damage is None and self.states_format and self._summary is None:
-            return f"is cut off: it has {counted(self.lines, 'line')}, and the last one with the checksum is missing"
+            return f"is cut off: it has {counted(self.lines, 'line')}, and the final line with the checksum is missing"
         return self.damage
 
     def find_problem(self) -> str | None:

@@ -33,8 +33,8 @@ from trio_extreme.model.values import MAX_NUMBER, Position, check_integer
 
 _LINES = 2000
 _HINT = (
-    "the same command with a whole backup, as `trio-extreme export '$all'` printed it; "
-    "or --partial, to use the lines that this one has. Nothing was written"
+    "the same command with a complete backup, as `trio-extreme export '$all'` printed it; "
+    "or --partial, to use the lines that this backup has. Nothing was written"
 )
 _PARTIAL_HINT = "the same command after correcting or removing that line; nothing was written"
 

@@ -50,10 +50,12 @@ async def find_group_steps(pair: Pair, server: Target, uncopied: Iterable[Uncopi
         else:
             if group.settings is None:
                 steps.lines.append(
-                    f"# {group} has settings or a filter that this library refuses: it gets the defaults"
+                    f"# {group} has settings or a filter that this library rejects: it gets the defaults"
                 )
             if stream == ALL or await source.last_number(stream) is not None:
-                steps.lines.append(f"# {group} begins again: it gets the events that it has handled or parked too")
+                steps.lines.append(
+                    f"# {group} begins again: it also receives events that it has already handled or parked"
+                )
             steps.lines.append(command_for(server, "group create", [stream, name], list(_options(group))))
     return steps
 

@@ -49,12 +49,15 @@ async def list_left_to_do(source: Side, target: Side, groups: Iterable[UncopiedG
     if changes_projections or of_groups.waiting:
         action = "restore" if source.server is None else "cut over"
         lines.append(
-            f"# then, when the projections have caught up, {action} again: that gives their streams their rights"
+            f"# then, when the projections have caught up, {action} again: that sets the permissions of their streams"
         )
-        lines += [f"# and places {group}, with its waiting and parked events" for group in of_groups.waiting]
+        lines += [f"# and copies {group}, with its pending and parked events" for group in of_groups.waiting]
         lines.append(repeat_command(source.server, server))
     if of_own_user:
-        lines += ["# last, because these commands log in as this user; afterwards you may need another", *of_own_user]
+        lines += [
+            "# last, because these commands log in as this user; afterwards you may need another user",
+            *of_own_user,
+        ]
     if lines:
         notice("these are not copied; run the commands in this order:", *(f"  {line}" for line in lines))
 

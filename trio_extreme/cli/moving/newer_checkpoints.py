@@ -37,7 +37,7 @@ class BackupEnd:
             problem = f"{where} is {text}, newer than the backup, {ends}: its read model is ahead of the events"
             if not self.moves_back:
                 raise NewerThanBackup(problem)
-            notice(f"{problem}; it continues at the end of the backup")
+            notice(f"{problem}; its listener continues at the end of the backup")
             text = f"{end}@{text.partition('@')[2]}"
         return await translate_text(positions, text, where)
 

@@ -22,7 +22,7 @@ async def find_projection_steps(pair: Pair, server: Target, needed_streams: Sequ
     originals, copies = await read_definitions(pair.source), await read_definitions(pair.target)
     wanted = dict(originals.by_name)
     if any(one.is_enabled for one in wanted.values() if one.name in STANDARD):
-        notice("positions in $all and numbers in $ce-… and $et-… change: `trio-extreme translate` moves checkpoints")
+        notice("positions in $all and numbers in $ce-… and $et-… change: `trio-extreme translate` updates checkpoints")
     # A group has events that wait even if the projection of its stream was stopped on the source.
     for name, (prefix, _) in STANDARD.items():
         if any(stream.startswith(prefix) for stream in needed_streams):
@@ -55,7 +55,7 @@ async def _mend(pair: Pair, server: Target, mismatch: Mismatch[Definition]) -> l
 
 def _explain_absence(ours: Definition, mismatch: Mismatch[Definition]) -> str:
     if not ours.is_usual:
-        kind = "a stored, continuous one in JavaScript"
+        kind = "a stored, continuous JavaScript projection"
         return f"# projection {ours.name!r} is not {kind}: create it by hand if you need it"
     if not is_engine_2(ours.stored):
         return f"# {mismatch.text}"
@@ -91,7 +91,7 @@ async def _change(source: Source, server: Target, ours: Definition, theirs: Defi
     if name in STANDARD and not has_query:
         lines.append(
             f"# projection {name} is configured otherwise: {ours.query!r} on the source, {theirs.query!r} on the "
-            "target; set that in the target's web interface, and reset it"
+            "target; change it in the target's web interface, and reset the projection"
         )
     elif not has_query or ours.emits != theirs.emits:
         update = command_for(server, "projection update", [name, "-"], ["--emit" if ours.emits else "--no-emit"])

@@ -43,7 +43,7 @@ _OVERFLOW_CAUSE = (
     " 0.3.0 and other clients can send. Every later scavenge of this database fails too, also after a restart"
 )
 _OVERFLOW_HINT = (
-    "the server's support. A scavenge with the server's option UnsafeIgnoreHardDelete gets through, but it removes all"
+    "the server's support. A scavenge with the server's option UnsafeIgnoreHardDelete succeeds, but it removes all"
     " tombstones, so hard-deleted streams can be written again"
 )
 
@@ -112,7 +112,11 @@ class _Scavenger:
             point = await self._reports.last_point()
             if len(self._done) == _RUNS or await self._is_enough(befores[-1], point):
                 break
-            why = "the user may not read the scavenge points" if point is None else "it may have used an old point"
+            why = (
+                "the user may not read the scavenge points"
+                if point is None
+                else "the last scavenge may have used an old scavenge point"
+            )
             self._notice(f"{self._node}: scavenging again, to be sure: {why}")
         saved = [one.space_saved for one in self._done if one.space_saved is not None]
         has_points = bool(self._has_points) if point is None else point != befores[0].point
@@ -148,7 +152,7 @@ class _Scavenger:
                 unanswered += 1
                 if unanswered == _UNANSWERED:
                     msg = f"{node} does not answer the request to scavenge"
-                    raise CommandFailed(msg, "the same command with an esdb:// URL, or look into the server's log")
+                    raise CommandFailed(msg, "the same command with an esdb:// URL, or check the server's log")
             elif answer.status is ScavengeStatus.IN_PROGRESS:
                 if not is_told:
                     self._notice(f"{node}: another scavenge is running; this one starts after it")
@@ -222,7 +226,9 @@ class _Scavenger:
             answer = await self._ask()
             if answer.status is ScavengeStatus.IN_PROGRESS:
                 return answer.scavenge_id or ours
-            self._notice(f"{self._node}: asking whether scavenge {ours} still runs has started another one")
+            self._notice(
+                f"{self._node}: checking whether scavenge {ours} is still running has started another scavenge"
+            )
         return ""  # noqa: ASYNC910 - it has asked
 
     async def _wait_for_late_report(self, id: str) -> dict[str, Any] | None:

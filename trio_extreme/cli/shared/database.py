@@ -28,7 +28,11 @@ def database_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add both options. The command gets `database`, which is None without them."""
 
     @click.option("--sqlite", metavar="FILE", help="The SQLite file of the read models.")
-    @click.option("--postgres", metavar="DSN", help="Their PostgreSQL database. The password comes from PGPASSWORD.")
+    @click.option(
+        "--postgres",
+        metavar="DSN",
+        help="The PostgreSQL database of the read models. The password comes from PGPASSWORD.",
+    )
     @wraps(command)
     def with_database(*args: Any, sqlite: str | None, postgres: str | None, **options: Any) -> Any:
         return command(*args, database=_choose(sqlite, postgres), **options)

@@ -59,7 +59,7 @@ class Unpacker:
     def check_end(self) -> None:
         """Raise `CutOff` if the file must not end here."""
         if not self._member.eof:
-            raise CutOff(f"{self._name} is a gzip file that is cut off", "the same command with the whole file")
+            raise CutOff(f"{self._name} is a gzip file that is cut off", "the same command with the complete file")
 
 
 class Decoder:
