@@ -67,7 +67,7 @@ def _parse_source(text: str) -> Settings | Path:
 def translate(
     *, source: Settings | Path, target: Settings, given: tuple[str, ...], is_partial: bool, **stores: str | None
 ) -> int:
-    """Translate checkpoints of SOURCE, such as 'C:1250/P:1250@$all' or '41@$ce-order', to checkpoints of TARGET.
+    """Translate checkpoints from SOURCE to TARGET. A checkpoint looks like 'C:1250/P:1250@$all' or '41@$ce-order'.
 
     SOURCE is the server that was copied, or the backup file that was restored. By default, the command prints the
     translation of each CHECKPOINT.
