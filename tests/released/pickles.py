@@ -14,7 +14,7 @@ import subprocess
 import sys
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from enum import Enum
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -41,7 +41,7 @@ ALIVE = {
         "Node",
     ),
     *("PersistentSubscription", "PostgresTransaction", "SqliteTransaction", "StreamReader", "Subscription"),
-    *("TracedConnection", "Transaction", "WithNotices"),
+    *("TracedConnection", "Transaction", "WithNotices", "RunningListeners"),
 }
 """Their objects hold a connection, and so the tasks of a running Trio."""
 ABSTRACT = {"Checkpoints", "RunSync", "TransactionalCheckpoints"}
@@ -123,6 +123,13 @@ def options():
         **dict.fromkeys(["Closed", "Lost", "Reconnecting"], lost),
         "Acl": {"read": ["ana"], "write": ["ben"]},
         "Credentials": {"login": "ana", "password": "secret"},
+        "DeadLetterEntry": {
+            "id": UUID(int=2),
+            "key_hash": 77,
+            "added": datetime(2026, 1, 2, tzinfo=UTC),
+            "error": "KeyError",
+            "is_gone": True,
+        },
         "DefaultAcl": {"user": acl},
         "Decision": {"events": (Lent("ana"),)},
         "GroupDetails": {"summary": summary, "settings": group, "connections": (build(te.GroupConsumer),)},

@@ -4,11 +4,14 @@ import gzip
 import json
 import sqlite3
 import subprocess
+import time
 from contextlib import closing
+from functools import partial
 
 import pytest
 import trio
 
+from tests.checkpoints.models import SqliteModel
 from tests.cli.shell import PROGRAM, Server, run
 from tests.released.programs import COMMITS
 from tests.released.write import (
@@ -30,6 +33,7 @@ from tests.released.write import (
     react,
     run_listeners,
     run_partitions,
+    running_with_dead_letters,
 )
 from tests.support.postgres import dsn, find_programs, postgres, query
 from trio_extreme import (
@@ -72,6 +76,7 @@ def releases(*, but=()):
 since_4c35b40 = releases(but=["fffb429"])
 since_74bb5c2 = releases(but=["fffb429", "4c35b40"])
 after_37aee61 = releases(but=["fffb429", "4c35b40", "74bb5c2", "37aee61"])
+after_0630b88 = releases(but=["fffb429", "4c35b40", "74bb5c2", "37aee61", "0630b88"])
 
 
 @pytest.fixture
@@ -267,6 +272,45 @@ async def test_the_end_of_the_log_over_grpc_keeps_its_meaning(folder):
         assert (await anext(conn.read_all(start=head))).position == written.position
         await listen(conn, ALL, handle, checkpoints=FileCheckpoints(folder / "grpc.json"))
     assert handled[0].position == written.position
+
+
+# --- dead letters and statuses
+
+
+@pytest.fixture(params=["sqlite", pytest.param("postgres", marks=pytest.mark.postgres)])
+def database(request, folder):
+    """A store with dead letters, a function that runs SQL in it, and the option that names it on the command line."""
+    if request.param == "sqlite":
+        path = folder / "dead-letters.db"
+        return SqliteCheckpoints(path), SqliteModel(path).query, f"--sqlite={path}"
+    restored = request.getfixturevalue("restored_dsn")
+    return PostgresCheckpoints(restored), partial(query, restored), f"--postgres={restored}"
+
+
+@after_0630b88
+@pytest.mark.parametrize("dump", ["dead-letters.sql"])
+async def test_dead_letters_hold_back_their_key_and_are_retried_in_order(source, database, dump):
+    store, execute, _ = database
+    async with running_with_dead_letters(source, store, failing="Paid") as listener:
+        entries = [(entry.stream, entry.id, entry.error) for entry in await listener.dead_letters()]
+    errors = {"Paid": "KeyError", "Packed": None, "Shipped": None}
+    assert entries == [("order-1", id_of("order-1", type_), error) for type_, error in errors.items()]
+    before = execute("SELECT * FROM handled")
+    assert sorted(before) == [("order-1", "Placed"), ("order-2", "Placed"), ("order-3", "Opened")]
+    async with running_with_dead_letters(source, store, failing=None) as listener:
+        while await listener.dead_letters():  # noqa: ASYNC110 - nothing else reports an empty queue
+            await trio.sleep(0.05)
+    assert execute("SELECT * FROM handled") == before + [("order-1", type_) for type_ in errors]
+
+
+@after_0630b88
+@pytest.mark.parametrize("dump", ["dead-letters.sql"])
+def test_the_status_of_an_older_replica_is_shown(database, dump):
+    _, execute, option = database
+    execute(f"UPDATE trio_extreme_replicas SET updated = {time.time()}")  # noqa: S608 - a number
+    lines = run("listeners", option).json_lines()
+    assert {(line["listener"], line["state"], bool(line["replica"])) for line in lines} == {("orders", "live", True)}
+    assert [(line["dead_letters"], line["last_error"]) for line in lines if line["dead_letters"]] == [(2, "KeyError")]
 
 
 # --- copies

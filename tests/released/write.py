@@ -8,9 +8,10 @@ Listeners and a copy stop after the events of `BEFORE`. Then `AFTER` is appended
 
 import gzip
 import os
+import sqlite3
 import subprocess
 import sys
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from dataclasses import dataclass
 from functools import partial
 from operator import attrgetter
@@ -213,6 +214,39 @@ async def store_partitions(conn, folder):
         await dump(server, folder / "moved-partitions.sql")
 
 
+@asynccontextmanager
+async def running_with_dead_letters(conn, store, *, failing):
+    """Run a listener until it has caught up. Its handler fails for one type of event."""
+
+    async def handle(event, db):
+        if event.type == failing:
+            raise KeyError
+        await db.execute(f"INSERT INTO handled VALUES ('{event.stream}', '{event.type}')")  # noqa: S608 - our names
+
+    options = {} if isinstance(store, SqliteCheckpoints) else {"partitions": 4}
+    options |= {"name": "orders", "filter": Filter.by_stream("order-"), "on_error": trio_extreme.DeadLetter()}
+    listener = Listener(conn, ALL, handle, checkpoints=store, **options)
+    with trio.fail_after(TIMEOUT):
+        async with trio_extreme.run_listeners(listener) as running:
+            await running.settle()
+            yield listener
+
+
+async def store_dead_letters(conn, folder):
+    """Save the databases while the listener runs, because a replica removes its status when it stops."""
+    with TemporaryDirectory() as scratch:
+        path = Path(scratch, "live.db")
+        async with running_with_dead_letters(conn, SqliteCheckpoints(path, setup=SETUP), failing="Paid"):
+            await settle()
+            with closing(sqlite3.connect(path)) as live, closing(sqlite3.connect(folder / "dead-letters.db")) as saved:
+                live.backup(saved)
+    with running_postgres() as server:
+        store = trio_extreme.PostgresCheckpoints(server.dsn, setup=SETUP)
+        async with running_with_dead_letters(conn, store, failing="Paid"):
+            await settle()
+            await dump(server, folder / "dead-letters.sql")
+
+
 async def copy(conn, folder):
     async with opened(folder / "target.db", "26.1") as (_, target):
         async with trio_extreme.open_copier(conn, target) as copier:
@@ -306,6 +340,8 @@ async def write(folder):
         if is_since_0_4:
             await store_partitions(conn, folder)
             await copy_orphans(folder)
+        if hasattr(trio_extreme, "DeadLetter"):
+            await store_dead_letters(conn, folder)
         await append(conn, AFTER)
         await settle()
         export = [
