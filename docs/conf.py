@@ -3,10 +3,19 @@
 from __future__ import annotations
 
 import re
+from html import escape
 from importlib.metadata import version as version_of
+from itertools import groupby
+from pathlib import Path
 from typing import TYPE_CHECKING
 
+from pygments import highlight
+from pygments.formatters import HtmlFormatter
+from pygments.lexers import get_lexer_for_filename
+
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from sphinx.application import Sphinx
 
 project = "trio_extreme"
@@ -18,17 +27,56 @@ html_theme = "furo"
 html_title = f"{project} {release}"
 
 myst_heading_anchors = 4
-# The tests check the links, also those to files of the repository that the site lacks.
-suppress_warnings = ["myst.xref_missing", "misc.highlighting_failure"]
+myst_enable_extensions = ["attrs_inline"]
+suppress_warnings = ["misc.highlighting_failure"]
+
+DOCS = Path(__file__).resolve().parent
+ROOT = DOCS.parent
+LINK = re.compile(r"\]\((\.\./[^)#]*)[^)]*\)")
 
 
 def add_sidebar(_app: Sphinx, page: str, source: list[str]) -> None:
-    """List the pages in the sidebar, in the order in which the index links to them."""
+    """List the pages in the sidebar by folder, in the order in which the index links to them."""
     if page == "index":
-        pages = dict.fromkeys(re.findall(r"\]\(([\w/-]+)\.md\)", source[0]))
-        source[0] += "\n```{toctree}\n:hidden:\n" + "\n".join(pages) + "\n```\n"
+        pages = list(dict.fromkeys(re.findall(r"\]\(([\w/-]+)\.md\)", source[0])))
+        folders = [Path(each).parent.name for each in pages]
+        pages.sort(key=lambda each: folders.index(Path(each).parent.name))
+        for folder, group in groupby(pages, key=lambda each: Path(each).parent.name):
+            caption = f":caption: {folder.title()}\n" if folder else ""
+            source[0] += f"\n```{{toctree}}\n:hidden:\n{caption}" + "\n".join(group) + "\n```\n"
+
+
+def target_outside(page: Path, link: re.Match[str]) -> str | None:
+    """Return the path in the repository that a link leads to, or None if it stays within the site."""
+    target = (page.parent / link[1]).resolve()
+    return None if target.is_relative_to(DOCS) else target.relative_to(ROOT).as_posix()
+
+
+def link_to_sources(_app: Sphinx, page: str, source: list[str]) -> None:
+    """Point links to other files of the repository at the pages of `show_sources`. Sphinx would offer downloads."""
+
+    def replace(link: re.Match[str]) -> str:
+        target = target_outside(DOCS / page, link)
+        return f"]({'../' * page.count('/')}source/{target}.html){{.external}}" if target else link[0]
+
+    source[0] = LINK.sub(replace, source[0])
+
+
+def show_sources(_app: Sphinx) -> Iterator[tuple[str, dict[str, str], str]]:
+    """Make a page for each linked file, and one with all Python files for each linked folder."""
+    links = [(page, link) for page in DOCS.rglob("*.md") for link in LINK.finditer(page.read_text("utf-8"))]
+    for target in sorted({target for page, link in links if (target := target_outside(page, link))}):
+        path = ROOT / target
+        body = [f"<h1>{escape(target)}</h1>"]
+        for file in sorted(path.rglob("*.py")) if path.is_dir() else [path]:
+            if text := file.read_text("utf-8"):
+                body += [f"<h2>{escape(file.relative_to(path).as_posix())}</h2>"] if path.is_dir() else []
+                body += [highlight(text, get_lexer_for_filename(file.name), HtmlFormatter())]
+        yield f"source/{target}", {"title": target, "body": "\n".join(body)}, "page.html"
 
 
 def setup(app: Sphinx) -> None:
-    """Register the sidebar."""
+    """Register the sidebar and the pages with sources."""
     app.connect("source-read", add_sidebar)
+    app.connect("source-read", link_to_sources)
+    app.connect("html-collect-pages", show_sources)

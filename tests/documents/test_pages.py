@@ -103,3 +103,9 @@ def test_the_pages_that_the_sources_name_exist():
     named = {name for file in files for name in re.findall(r"(?<![\w/])docs/[\w/-]+\.md", file.read_text("utf-8"))}
     assert len(named) > 10
     assert {name for name in named if not (ROOT / name).exists()} == set()
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+def test_a_link_to_an_example_leads_to_its_code(page):
+    """The `__init__.py` of an example has only a docstring, so the link must name the folder."""
+    assert "__init__.py)" not in page.read_text("utf-8")
