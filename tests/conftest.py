@@ -13,8 +13,11 @@ from tests.faces.adapter import run_through
 from tests.faces.selection import faces_of, is_superfluous
 from tests.support.helpers import assert_nothing_left
 from tests.support.leaks import run_watched
+from tests.support.server import run_with_timeout
 from trio_extreme import open_connection
 from trio_extreme.embedded import VERSIONS, open_node
+
+pytest_plugins = ["tests.support.server_option"]
 
 # Other work on the machine must not fail a test, so no example has a deadline.
 settings.register_profile("default", deadline=None, max_examples=40)
@@ -70,6 +73,8 @@ def run_test(item, test, **options):
     options["clock"] = options["clock"] or item.funcargs.get("autojump_clock")
     if face := item.funcargs["through"]:
         test = partial(run_through, face, test)
+    if item.funcargs["real_server"]:
+        test, options["clock"] = partial(run_with_timeout, test), None
     run_watched(test, **options)
 
 
@@ -84,15 +89,19 @@ def version(request):
 
 
 @pytest.fixture
-async def node(version, autojump_clock):
-    """An empty node in memory."""
+async def node(version, autojump_clock, real_server):
+    """An empty node in memory, or the server of `--server`."""
+    if real_server:
+        yield real_server
+        return
     async with open_node(port=None, version=version) as opened:
         yield opened
 
 
 @pytest.fixture
-async def conn(node):
+async def conn(node, real_server):
     """A connection to it, as an administrator."""
+    assert real_server in (None, node), "a test with the marker `server` must not have a node of its own"
     async with open_connection(node.settings, connect=node.connect) as opened:
         yield opened
         assert_nothing_left(opened)

@@ -79,3 +79,33 @@ jobs:
       - run: .ci/install-servers
       - run: python -m pip install nox
       - run: python -m nox -s newest --error-on-missing-interpreters
+
+  server:
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - image: eventstore/eventstore:23.10.7-bookworm-slim
+            options: --enable-external-tcp
+            url: eventstore://127.0.0.1:1113
+          - image: eventstore/eventstore:23.10.7-bookworm-slim
+            url: esdb://127.0.0.1:2113?tls=false
+          - image: kurrentplatform/kurrentdb:26.1.0
+            url: esdb://127.0.0.1:2113?tls=false
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: >-
+          docker run --detach --name server --publish 127.0.0.1:1113:1113 --publish 127.0.0.1:2113:2113
+          ${{ matrix.image }} --insecure ${{ matrix.options }}
+      - run: python -m pip install -e '.[test]'
+      - run: curl --fail --silent --show-error --retry 60 --retry-delay 1 --retry-all-errors http://127.0.0.1:2113/health/live
+      - run: python -m pytest -n 6 --server='${{ matrix.url }}'
+      - if: failure()
+        run: docker logs server

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass, field
 
+from tests.support.server import unique
 from trio_extreme import Aggregates, EventTypes
 
 
@@ -56,7 +57,8 @@ def accounts_on(conn, **options):
 async def changes_in(conn, stream="a"):
     """Return the amounts that are stored, without the code under test."""
     signs = {"Deposited": 1, "Withdrawn": -1}
-    return [signs[event.type] * event.json()["amount"] async for event in conn.read_stream(stream, missing_ok=True)]
+    events = conn.read_stream(unique(stream), missing_ok=True)
+    return [signs[event.type] * event.json()["amount"] async for event in events]
 
 
 def warnings_in(caplog):

@@ -9,6 +9,7 @@ import pytest
 
 from tests.aggregates.accounts import Account, Deposited, accounts_on, changes_in, deposit, warnings_in, withdraw
 from tests.aggregates.test_commands import never
+from tests.support.server import unique
 from trio_extreme import InvalidArgument, NewEvent, OutcomeUnknown, WrongExpectedVersion
 from trio_extreme.messages import Command
 from trio_extreme.testing import recorded
@@ -22,17 +23,18 @@ def cause(metadata=b"", **options):
 
 
 async def metadata_in(conn, stream="a"):
-    return [event.metadata and json.loads(event.metadata) async for event in conn.read_stream(stream)]
+    return [event.metadata and json.loads(event.metadata) async for event in conn.read_stream(unique(stream))]
 
 
+@pytest.mark.server
 async def test_a_cause_counts_once_however_it_is_delivered(conn, accounts):
-    assert not (await accounts.decide("a", deposit(1), cause=cause())).is_repeat
+    assert not (await accounts.decide(unique("a"), deposit(1), cause=cause())).is_repeat
     # A move can change the number, and each link has an id of its own.
     for again in (cause(), cause(number=9), cause(link=("$ce-order", 4))):
-        result = await accounts_on(conn).decide("a", never, cause=again)
+        result = await accounts_on(conn).decide(unique("a"), never, cause=again)
         assert (result.is_repeat, result.events) == (True, (Deposited(1),))
-    await accounts.decide("a", deposit(2), cause=cause(id=UUID(int=2)))
-    await accounts.decide("a", deposit(3), cause=cause(stream="order-2"))
+    await accounts.decide(unique("a"), deposit(2), cause=cause(id=UUID(int=2)))
+    await accounts.decide(unique("a"), deposit(3), cause=cause(stream="order-2"))
     assert await changes_in(conn) == [1, 2, 3]
 
 
@@ -47,50 +49,54 @@ async def test_the_key_of_a_cause_is_the_same_in_every_release(conn):
 
 
 @one_version
+@pytest.mark.server
 async def test_each_purpose_counts_once_and_a_repeat_without_one_is_logged_once(conn, caplog):
     accounts = accounts_on(conn)
     for purpose in ("charge", "fee", "charge", None):
-        await accounts.decide("a", deposit(len(purpose or "")), cause=cause(), purpose=purpose)
+        await accounts.decide(unique("a"), deposit(len(purpose or "")), cause=cause(), purpose=purpose)
     assert (await changes_in(conn), warnings_in(caplog)) == ([6, 3, 0], [])
     for _ in range(2):
-        await accounts.decide("a", never, cause=cause())
+        await accounts.decide(unique("a"), never, cause=cause())
     (warning,) = warnings_in(caplog)
-    assert "stream 'a' already has events that were caused by event 0 of stream 'order-1'" in warning
+    assert f"stream '{unique('a')}' already has events that were caused by event 0 of stream 'order-1'" in warning
     assert "purpose=" in warning
 
 
 @one_version
+@pytest.mark.server
 async def test_an_id_alone_decides_about_repeats(conn, caplog):
     accounts = accounts_on(conn)
-    await accounts.decide("a", deposit(1), id=ID)
-    assert (await accounts.decide("a", never, id=ID, cause=cause())).is_repeat
+    await accounts.decide(unique("a"), deposit(1), id=ID)
+    assert (await accounts.decide(unique("a"), never, id=ID, cause=cause())).is_repeat
     for id_ in "xy":
-        await accounts.decide("a", deposit(2), id=id_, cause=cause())
+        await accounts.decide(unique("a"), deposit(2), id=id_, cause=cause())
     assert [each and each["$causationId"] for each in await metadata_in(conn)] == [b"", str(ID), str(ID)]
     assert warnings_in(caplog) == []
 
 
 @one_version
+@pytest.mark.server
 async def test_only_a_correlation_id_that_does_no_harm_is_passed_on(conn):
     passed = {b'"r7"': "r7", b"42": 42, b"true": True, b"1e999": "1e999", b"NaN": "NaN", b"%d" % 2**60: str(2**60)}
     cases = {b'{"user":1,"$correlationId":%s}' % text: value for text, value in passed.items()}
     useless = [b'{"$correlationId":%s}' % text for text in (b'{"a":1}', b"[1]", b"null", b'""', b'"\\ud800"')]
     cases |= dict.fromkeys([*useless, b"", b"{}", b"[1]", b'"text"', b"\xff", b"[" * 100_000], str(ID))
     for number, metadata in enumerate(cases):
-        await accounts_on(conn).decide("a", deposit(1), cause=cause(metadata), id=str(number))
+        await accounts_on(conn).decide(unique("a"), deposit(1), cause=cause(metadata), id=str(number))
     assert await metadata_in(conn) == [{"$correlationId": each, "$causationId": str(ID)} for each in cases.values()]
 
 
 @one_version
+@pytest.mark.server
 async def test_own_metadata_wins_then_the_functions_then_the_causes(conn):
     shared = ContextVar("shared", default=None)
     accounts = accounts_on(conn, metadata=shared.get)
-    await accounts.decide("a", deposit(1))
+    await accounts.decide(unique("a"), deposit(1))
     shared.set({"user": {"id": 1}, "via": "web", "$correlationId": None})
-    await accounts.decide("a", deposit(1), cause=cause({"$correlationId": "c"}), metadata={"via": "job"})
+    await accounts.decide(unique("a"), deposit(1), cause=cause({"$correlationId": "c"}), metadata={"via": "job"})
     shared.set({"user": {"id": 1}, "$correlationId": "f"})
-    await accounts.decide("a", deposit(1), cause=cause({"$correlationId": "c"}), id="1")
-    await accounts.decide("a", deposit(1), metadata={"$correlationId": "o"})
+    await accounts.decide(unique("a"), deposit(1), cause=cause({"$correlationId": "c"}), id="1")
+    await accounts.decide(unique("a"), deposit(1), metadata={"$correlationId": "o"})
     none, *stored = await metadata_in(conn)
     assert none == b""
     assert [list(each.items()) for each in stored] == [
@@ -101,12 +107,13 @@ async def test_own_metadata_wins_then_the_functions_then_the_causes(conn):
 
 
 @one_version
+@pytest.mark.server
 async def test_metadata_takes_ids_and_times_and_is_otherwise_stored_as_given(conn):
     at = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
     for metadata in ({"z": [ID, at], "$correlationId": None}, [1], {}):
-        await accounts_on(conn).decide("a", deposit(1), metadata=metadata)
+        await accounts_on(conn).decide(unique("a"), deposit(1), metadata=metadata)
     first = b'{"z":["%s","2026-01-02T03:04:05+00:00"],"$correlationId":null}' % str(ID).encode()
-    assert [event.metadata async for event in conn.read_stream("a")] == [first, b"[1]", b"{}"]
+    assert [event.metadata async for event in conn.read_stream(unique("a"))] == [first, b"[1]", b"{}"]
     assert NewEvent.json("A", {}, [ID], default=int).metadata == b"[1]"
 
 
@@ -126,9 +133,10 @@ async def test_metadata_takes_ids_and_times_and_is_otherwise_stored_as_given(con
         ({"user": 1}, {}, "metadata must be a function"),
     ],
 )
+@pytest.mark.server
 async def test_a_mistake_is_refused_before_the_function_runs(conn, shared, arguments, complaint):
     with pytest.raises(InvalidArgument, match=complaint):
-        await accounts_on(conn, metadata=shared).decide("a", never, **arguments)
+        await accounts_on(conn, metadata=shared).decide(unique("a"), never, **arguments)
 
 
 async def test_another_command_with_a_used_id_is_a_repeat_but_a_lost_answer_is_none(node, conn, accounts):

@@ -22,6 +22,7 @@ from tests.aggregates.accounts import (
     withdraw,
 )
 from tests.support.listening import running
+from tests.support.server import unique
 from trio_extreme import (
     ALL,
     ANY,
@@ -49,30 +50,32 @@ def never(_):
     pytest.fail("the function was called")
 
 
+@pytest.mark.server
 async def test_the_result_has_the_state_the_events_and_their_numbers(conn, accounts):
-    assert await accounts.load("a") == (Account(), NO_STREAM)
-    await accounts.decide("a", deposit(10))
-    result = await accounts.decide("a", deposit(1, 2), metadata={"by": "ana"})
+    assert await accounts.load(unique("a")) == (Account(), NO_STREAM)
+    await accounts.decide(unique("a"), deposit(10))
+    result = await accounts.decide(unique("a"), deposit(1, 2), metadata={"by": "ana"})
     assert (result.state, result.events) == (Account([10, 1, 2]), (Deposited(1), Deposited(2)))
     assert (result.first, result.last, result.number) == (1, 2, 2)
     assert pickle.loads(pickle.dumps(result)) == result  # noqa: S301 - our own bytes
     assert "Deposited" not in repr(result)
-    assert await accounts.load("a") == (Account([10, 1, 2]), 2)
-    assert [event.metadata async for event in conn.read_stream("a")] == [b"", b'{"by":"ana"}', b'{"by":"ana"}']
+    assert await accounts.load(unique("a")) == (Account([10, 1, 2]), 2)
+    assert [event.metadata async for event in conn.read_stream(unique("a"))] == [b"", b'{"by":"ana"}', b'{"by":"ana"}']
 
 
 @pytest.mark.parametrize("function", [withdraw(10), withdraw(20), lambda _: []], ids=["events", "refusal", "nothing"])
+@pytest.mark.server
 async def test_every_kind_of_decision_is_made_again_after_a_conflict(conn, accounts, function):
-    await accounts.decide("a", deposit(10))
+    await accounts.decide(unique("a"), deposit(10))
     seen = []
 
     async def disturbed(account):
         seen.append(account.balance)
         if len(seen) == 1:
-            await conn.append("a", TYPES.encode(Deposited(15)))
+            await conn.append(unique("a"), TYPES.encode(Deposited(15)))
         return function(account)
 
-    result = await accounts.decide("a", disturbed)
+    result = await accounts.decide(unique("a"), disturbed)
     assert seen == [10, 25]
     assert result.state.changes == await changes_in(conn)
 
@@ -90,13 +93,14 @@ async def test_conflicts_end_after_twenty_attempts_with_pauses(conn, accounts):
     assert await changes_in(conn) == [1] * 20
 
 
+@pytest.mark.server
 async def test_a_refusal_stores_nothing_and_is_decided_again(conn, accounts):
     with pytest.raises(Overdrawn):
-        await accounts.decide("a", withdraw(5), id="w")
-    assert (await accounts.decide("a", deposit(), id="w")).number == NO_STREAM
-    assert await conn.last_number("a") is None
-    await accounts.decide("a", deposit(5))
-    assert (await accounts.decide("a", withdraw(5), id="w")).state == Account([5, -5])
+        await accounts.decide(unique("a"), withdraw(5), id="w")
+    assert (await accounts.decide(unique("a"), deposit(), id="w")).number == NO_STREAM
+    assert await conn.last_number(unique("a")) is None
+    await accounts.decide(unique("a"), deposit(5))
+    assert (await accounts.decide(unique("a"), withdraw(5), id="w")).state == Account([5, -5])
 
 
 async def test_a_repeat_returns_its_first_events_and_the_current_state(node, conn, accounts):
@@ -111,28 +115,30 @@ async def test_a_repeat_returns_its_first_events_and_the_current_state(node, con
 
 
 @pytest.mark.parametrize("ours", [(1, 2), (1,), (1, 2, 3), (8, 9), ()])
+@pytest.mark.server
 async def test_of_two_replicas_with_one_id_the_first_counts_whatever_the_second_decides(conn, accounts, ours):
     async def overtaken(_):
-        await accounts_on(conn).decide("a", deposit(1, 2), id="x")
+        await accounts_on(conn).decide(unique("a"), deposit(1, 2), id="x")
         return map(Deposited, ours)
 
-    result = await accounts.decide("a", overtaken, id="x")
+    result = await accounts.decide(unique("a"), overtaken, id="x")
     assert (result.events, result.state) == ((Deposited(1), Deposited(2)), Account([1, 2]))
     assert await changes_in(conn) == [1, 2]
 
 
+@pytest.mark.server
 async def test_of_two_replicas_that_decide_the_same_exactly_one_gets_a_position(conn, accounts):
     results = []
 
     async def overtaken(_):
-        results.append(await accounts_on(conn).decide("a", deposit(1, 2), id="x"))
+        results.append(await accounts_on(conn).decide(unique("a"), deposit(1, 2), id="x"))
         # A program may seed it, and so both replicas do.
         random.seed(0)
         return [Deposited(1), Deposited(2)]
 
     before = random.getstate()
     random.seed(0)
-    results.append(await accounts.decide("a", overtaken, id="x"))
+    results.append(await accounts.decide(unique("a"), overtaken, id="x"))
     random.setstate(before)
     assert [(result.position is None, result.first, result.last) for result in results] == [(False, 0, 1), (True, 0, 1)]
     assert await changes_in(conn) == [1, 2]
@@ -252,23 +258,24 @@ async def test_no_command_breaks_scavenges_whenever_its_stream_is_hard_deleted(n
     assert not node.store.appends_past_tombstones()
 
 
+@pytest.mark.server
 async def test_the_number_that_the_user_saw_must_be_the_last(conn, accounts):
     for wrong in (0, STREAM_EXISTS):
         with pytest.raises(WrongExpectedVersion):
-            await accounts.decide("a", never, expected=wrong)
+            await accounts.decide(unique("a"), never, expected=wrong)
     for right in (NO_STREAM, 0, STREAM_EXISTS):
-        await accounts.decide("a", deposit(1), expected=right)
+        await accounts.decide(unique("a"), deposit(1), expected=right)
     for wrong in (NO_STREAM, 1, 3):
         with pytest.raises(WrongExpectedVersion) as caught:
-            await accounts.decide("a", never, expected=wrong)
+            await accounts.decide(unique("a"), never, expected=wrong)
         assert (caught.value.expected, caught.value.actual) == (wrong, 2)
 
     async def disturbed(_):
-        await conn.append("a", TYPES.encode(Deposited(7)))
+        await conn.append(unique("a"), TYPES.encode(Deposited(7)))
         return [Withdrawn(1)]
 
     with pytest.raises(WrongExpectedVersion):
-        await accounts.decide("a", disturbed, expected=2)
+        await accounts.decide(unique("a"), disturbed, expected=2)
     assert await changes_in(conn) == [1, 1, 1, 7]
 
 
@@ -297,9 +304,10 @@ async def test_commands_for_one_stream_take_turns_in_their_order(conn, accounts)
     assert not accounts._queues
 
 
+@pytest.mark.server
 async def test_a_function_that_waits_for_its_own_stream_gets_an_error(accounts):
     with pytest.raises(RuntimeError, match="cannot wait for itself"):
-        await accounts.decide("a", lambda _: accounts.decide("a", never))
+        await accounts.decide(unique("a"), lambda _: accounts.decide(unique("a"), never))
 
 
 @pytest.mark.parametrize("stream", ["a", ALL])
@@ -323,13 +331,14 @@ async def test_a_listener_reaches_every_kind_of_result(conn, accounts, stream):
                 assert handled[-1] == number
 
 
+@pytest.mark.server
 async def test_an_unknown_type_stops_a_command_unless_it_is_ignored(conn, accounts):
-    await conn.append("a", NewEvent("Noted"))
-    assert (await accounts.decide("a", deposit(1))).number == 1
-    await conn.append("a", NewEvent.link(await conn.read_event("a", 1)))
+    await conn.append(unique("a"), NewEvent("Noted"))
+    assert (await accounts.decide(unique("a"), deposit(1))).number == 1
+    await conn.append(unique("a"), NewEvent.link(await conn.read_event(unique("a"), 1)))
     for _ in range(2):
-        with pytest.raises(UnknownEventType, match="event 2 of stream 'a'"):
-            await accounts.decide("a", never)
+        with pytest.raises(UnknownEventType, match=f"event 2 of stream '{unique('a')}'"):
+            await accounts.decide(unique("a"), never)
 
 
 @pytest.mark.parametrize(
@@ -348,16 +357,20 @@ async def test_an_unknown_type_stops_a_command_unless_it_is_ignored(conn, accoun
     ],
 )
 @pytest.mark.parametrize("version", ["4.1.1"])
+@pytest.mark.server
 async def test_a_mistake_stores_nothing(conn, function, arguments, complaint):
     with pytest.raises(InvalidArgument, match=complaint):
-        await accounts_on(conn).decide("a", function, **arguments)
-    assert await conn.last_number("a") is None
+        await accounts_on(conn).decide(unique("a"), function, **arguments)
+    assert await conn.last_number(unique("a")) is None
 
 
+@pytest.mark.server
 async def test_an_event_that_evolve_fails_at_is_not_stored(conn):
     with pytest.raises(ZeroDivisionError):
-        await accounts_on(conn, initial=int, evolve=lambda _, event: 1 / event.amount).decide("a", deposit(1, 0))
-    assert await conn.last_number("a") is None
+        await accounts_on(conn, initial=int, evolve=lambda _, event: 1 / event.amount).decide(
+            unique("a"), deposit(1, 0)
+        )
+    assert await conn.last_number(unique("a")) is None
 
 
 @pytest.mark.parametrize(

@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from tests.aggregates.accounts import Account, Deposited, Withdrawn, accounts_on, changes_in, deposit, warnings_in
+from tests.support.server import unique
 
 pytestmark = pytest.mark.slow
 
@@ -38,6 +39,7 @@ async def directly(function, *args):
 
 
 @pytest.mark.parametrize("call", [directly, in_child_task, partial(in_child_task, in_child_task)])
+@pytest.mark.server
 async def test_two_transfers_that_load_each_other_both_end(conn, accounts, call, caplog):
     seen = []
 
@@ -48,36 +50,38 @@ async def test_two_transfers_that_load_each_other_both_end(conn, accounts, call,
         return [Withdrawn(10)]
 
     for name in "ab":
-        await accounts.decide(name, deposit(100))
+        await accounts.decide(unique(name), deposit(100))
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(accounts.decide, "a", partial(transfer, "b"))
-        nursery.start_soon(accounts.decide, "b", partial(transfer, "a"))
+        nursery.start_soon(accounts.decide, unique("a"), partial(transfer, unique("b")))
+        nursery.start_soon(accounts.decide, unique("b"), partial(transfer, unique("a")))
     assert seen == [(Account([100]), 0)] * 2
-    assert [await accounts.load(name) for name in "ab"] == [(Account([100, -10]), 1)] * 2
+    assert [await accounts.load(unique(name)) for name in "ab"] == [(Account([100, -10]), 1)] * 2
     assert not warnings_in(caplog)
 
 
 @pytest.mark.parametrize("call", [directly, in_child_task])
+@pytest.mark.server
 async def test_a_function_may_load_its_own_stream(accounts, call):
     async def double(_):
-        state, _ = await call(accounts.load, "a")
+        state, _ = await call(accounts.load, unique("a"))
         return [Deposited(state.balance)]
 
-    await accounts.decide("a", deposit(3))
-    assert (await accounts.decide("a", double)).state == Account([3, 3])
+    await accounts.decide(unique("a"), deposit(3))
+    assert (await accounts.decide(unique("a"), double)).state == Account([3, 3])
 
 
+@pytest.mark.server
 async def test_any_other_load_waits_for_earlier_commands(accounts):
     async def slow(_):
         await trio.sleep(5)
         return [Deposited(2)]
 
     # This task has run a function, which must have left no mark.
-    await accounts.decide("a", deposit(1))
+    await accounts.decide(unique("a"), deposit(1))
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(accounts.decide, "a", slow)
+        nursery.start_soon(accounts.decide, unique("a"), slow)
         await trio.sleep(1)
-        assert await accounts.load("a") == (Account([1, 2]), 1)
+        assert await accounts.load(unique("a")) == (Account([1, 2]), 1)
 
 
 @pytest.mark.parametrize("streams", ["ab", "abc"])
@@ -108,9 +112,12 @@ async def test_only_the_command_that_closes_a_cycle_raises(conn, accounts, strea
     assert (await changes_in(conn, "a"), await changes_in(conn, streams[-1])) == ([-1], [1])
 
 
+@pytest.mark.server
 async def test_a_cycle_through_several_functions_of_one_task_raises(accounts):
-    with pytest.raises(RuntimeError, match="'a' -> 'b' -> 'a'"):
-        await accounts.decide("a", lambda _: accounts.decide("b", lambda _: accounts.decide("a", deposit(1))))
+    with pytest.raises(RuntimeError, match=" -> ".join(repr(unique(name)) for name in "aba")):
+        await accounts.decide(
+            unique("a"), lambda _: accounts.decide(unique("b"), lambda _: accounts.decide(unique("a"), deposit(1)))
+        )
 
 
 async def test_a_command_in_a_function_waits_its_turn_if_that_can_come(conn, accounts):
@@ -129,14 +136,15 @@ async def test_a_command_in_a_function_waits_its_turn_if_that_can_come(conn, acc
     assert [await changes_in(conn, stream) for stream in "abc"] == [[1, -1, 1], [-1, 1], [-1]]
 
 
+@pytest.mark.server
 async def test_a_task_that_the_function_does_not_wait_for_may_send_a_command_for_its_stream(conn, accounts, caplog):
     async def starts_another(_):
-        nursery.start_soon(accounts.decide, "a", deposit(2))
+        nursery.start_soon(accounts.decide, unique("a"), deposit(2))
         await trio.sleep(1)
         return [Deposited(1)]
 
     async with trio.open_nursery() as nursery:
-        await accounts.decide("a", starts_another)
+        await accounts.decide(unique("a"), starts_another)
     assert (await changes_in(conn), warnings_in(caplog)) == ([1, 2], [])
 
 

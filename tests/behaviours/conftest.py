@@ -2,6 +2,7 @@ import pytest
 
 from tests.support.helpers import new_events
 from tests.support.peer import Peer, open_to
+from tests.support.server import unique
 from trio_extreme import ANY
 from trio_extreme.embedded import VERSIONS
 
@@ -17,17 +18,17 @@ def version(request):
 @pytest.fixture
 async def three_events(conn):
     """The stream "people" has events 0, 1 and 2."""
-    await conn.append("people", new_events(3))
+    await conn.append(unique("people"), new_events(3))
 
 
 @pytest.fixture
 async def soft_deleted(conn, three_events):
-    await conn.delete_stream("people", expected=ANY)
+    await conn.delete_stream(unique("people"), expected=ANY)
 
 
 @pytest.fixture
 async def hard_deleted(conn, three_events):
-    await conn.delete_stream("people", expected=ANY, hard=True)
+    await conn.delete_stream(unique("people"), expected=ANY, hard=True)
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Persistent subscriptions, against the embedded node."""
+"""Persistent subscriptions."""
 
 import json
 
@@ -8,6 +8,7 @@ import trio.testing
 
 from tests.behaviours.consuming import assert_silent, connected, next_item, read_numbers, take, take_items
 from tests.support.helpers import assert_nothing_left, new_events
+from tests.support.server import unique
 from trio_extreme import (
     ANY,
     END,
@@ -35,22 +36,26 @@ SETTINGS = PersistentSettings(
     checkpoint_max_count=500,
     subscriber_max_count=1,
 )
-PARKED, CHECKPOINTS = "$persistentsubscription-people::group-parked", "$persistentsubscription-people::group-checkpoint"
+
+
+def stream_of_group(kind, stream="people"):
+    return f"$persistentsubscription-{unique(stream)}::group-{kind}"
 
 
 async def create(conn, count=0, stream="people", **changes):
     """Create a group on a stream with this many events."""
-    await conn.create_persistent(stream, "group", SETTINGS.replace(**changes))
-    await conn.append(stream, new_events(count))
+    await conn.create_persistent(unique(stream), "group", SETTINGS.replace(**changes))
+    await conn.append(unique(stream), new_events(count))
 
 
 def consume(conn, in_flight=10, stream="people", **options):
-    return conn.subscribe_persistent(stream, "group", in_flight=in_flight, **options)
+    return conn.subscribe_persistent(unique(stream), "group", in_flight=in_flight, **options)
 
 
 # --- consuming
 
 
+@pytest.mark.server
 async def test_in_flight_events_arrive_without_an_ack(conn):
     await create(conn, 5, message_timeout=30.0)
     async with consume(conn, 5) as events:
@@ -60,10 +65,11 @@ async def test_in_flight_events_arrive_without_an_ack(conn):
 
 @pytest.mark.parametrize("by_id", [False, True])
 @pytest.mark.parametrize(("stored", "in_flight"), [(5, 1), (0, 10)])
+@pytest.mark.server
 async def test_stored_and_new_events_arrive_once_if_acked(conn, stored, in_flight, by_id):
     await create(conn, stored)
     async with consume(conn, in_flight) as events:
-        await conn.append("people", new_events(5 - stored))
+        await conn.append(unique("people"), new_events(5 - stored))
         for number in range(5):
             event = await next_item(events)
             assert event.number == number
@@ -71,6 +77,7 @@ async def test_stored_and_new_events_arrive_once_if_acked(conn, stored, in_fligh
         await assert_silent(events)
 
 
+@pytest.mark.server
 async def test_the_next_consumer_gets_only_unacked_events(conn):
     await create(conn, 4)
     async with consume(conn, 1) as events:
@@ -102,6 +109,7 @@ async def test_a_nacked_event_is_redelivered_with_its_retry_count(conn, counts):
         assert (event.retry_count, again.retry_count) == counts
 
 
+@pytest.mark.server
 async def test_a_parked_event_is_not_redelivered(conn):
     await create(conn, 3)
     async with consume(conn, 1) as events:
@@ -111,11 +119,12 @@ async def test_a_parked_event_is_not_redelivered(conn):
         await events.ack(event)
         assert await take(events, 1) == [2]
         await assert_nothing_but(events, [2])
-    (kept,) = [event async for event in conn.read_stream(PARKED)]
-    assert (kept.stream, kept.number) == ("people", 0)
+    (kept,) = [event async for event in conn.read_stream(stream_of_group("parked"))]
+    assert (kept.stream, kept.number) == (unique("people"), 0)
     assert json.loads(kept.link.metadata)["reason"] == "Client explicitly NAK'ed message.\nno good"
 
 
+@pytest.mark.server
 async def test_acks_work_within_the_loop(conn):
     await create(conn, 5)
     seen = []
@@ -128,6 +137,7 @@ async def test_acks_work_within_the_loop(conn):
     assert seen == [0, 1, 2, 3, 4]
 
 
+@pytest.mark.server
 async def test_an_event_is_redelivered_until_it_is_acked(conn):
     await create(conn, 3)
     seen = []
@@ -145,9 +155,10 @@ async def test_an_unacked_event_is_redelivered_after_the_timeout(conn):
         start = trio.current_time()
         assert await take(events, 2) == [0, 0]
         assert 2 <= trio.current_time() - start <= 3
-        assert await conn.last_number(CHECKPOINTS) is None
+        assert await conn.last_number(stream_of_group("checkpoint")) is None
 
 
+@pytest.mark.server
 async def test_the_retry_limit_parks_but_skip_and_stop_do_not(conn):
     await create(conn, 4, max_retry_count=2)
     async with consume(conn, 1) as events:
@@ -161,11 +172,12 @@ async def test_the_retry_limit_parks_but_skip_and_stop_do_not(conn):
         assert event.number == 3
         await events.ack(event)
         await assert_silent(events)
-    assert await read_numbers(conn, PARKED) == [0]
+    assert await read_numbers(conn, stream_of_group("parked")) == [0]
 
 
+@pytest.mark.server
 async def test_acks_of_two_groups_are_not_mixed_up(conn):
-    for stream in ("people", "places"):
+    for stream in (unique("people"), unique("places")):
         await create(conn, 300, stream, message_timeout=30.0)
 
     async def ack_all(stream):
@@ -176,11 +188,11 @@ async def test_acks_of_two_groups_are_not_mixed_up(conn):
                 await events.ack(event)
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(ack_all, "people")
-        nursery.start_soon(ack_all, "places")
+        nursery.start_soon(ack_all, unique("people"))
+        nursery.start_soon(ack_all, unique("places"))
     await trio.sleep(3)
-    for stream in ("people", "places"):
-        checkpoint = await conn.read_event(f"$persistentsubscription-{stream}::group-checkpoint", END)
+    for stream in (unique("people"), unique("places")):
+        checkpoint = await conn.read_event(stream_of_group("checkpoint", stream), END)
         # From 23 on it is a text.
         assert checkpoint.data.strip(b'"') == b"299"
 
@@ -200,6 +212,7 @@ async def test_a_disconnected_consumer_does_not_count_towards_the_limit(node, co
         assert await take(events, 2) == [1, 2]
 
 
+@pytest.mark.server
 async def test_a_consumer_that_left_does_not_count_towards_the_limit(conn):
     await create(conn, 3)
     for _ in range(5):
@@ -223,7 +236,7 @@ async def test_a_handler_that_fails_leaves_no_consumer_behind(conn):
     with pytest.raises(RuntimeError):
         await handle(on_error=NakAction.PARK)
     assert_nothing_left(conn)
-    assert await read_numbers(conn, PARKED) == [0]
+    assert await read_numbers(conn, stream_of_group("parked")) == [0]
 
 
 async def test_a_reconnect_redelivers_events_and_ignores_old_acks(node, conn):
@@ -243,18 +256,20 @@ async def test_a_reconnect_redelivers_events_and_ignores_old_acks(node, conn):
         assert await take(events, 2) == [2, 3]
 
 
+@pytest.mark.server
 async def test_an_update_connects_again_and_a_deletion_does_not(conn):
     await create(conn, 3, resolve_link_tos=False)
     async with consume(conn) as events:
         assert await take(events, 3) == [0, 1, 2]
-        await conn.update_persistent("people", "group", SETTINGS.replace(max_retry_count=1))
+        await conn.update_persistent(unique("people"), "group", SETTINGS.replace(max_retry_count=1))
         assert await take_items(events, 2) == [Reconnected(gap_possible=False), 0]
-        await conn.delete_persistent("people", "group")
+        await conn.delete_persistent(unique("people"), "group")
         with pytest.raises(GroupNotFound):
             [event async for event in events]
     assert_nothing_left(conn)
 
 
+@pytest.mark.server
 async def test_entering_a_missing_or_full_group_raises(node, conn):
     with pytest.raises(GroupNotFound):
         await consume(conn).__aenter__()
@@ -267,11 +282,12 @@ async def test_entering_a_missing_or_full_group_raises(node, conn):
     assert_nothing_left(conn)
 
 
+@pytest.mark.server
 async def test_a_hard_delete_ends_the_consumers(conn):
     await create(conn, 1)
     async with consume(conn) as events:
         await events.ack(await next_item(events))
-        await conn.delete_stream("people", expected=ANY, hard=True)
+        await conn.delete_stream(unique("people"), expected=ANY, hard=True)
         with pytest.raises(StreamDeleted):
             await next_item(events)
     with pytest.raises(StreamDeleted):
@@ -281,15 +297,16 @@ async def test_a_hard_delete_ends_the_consumers(conn):
 # --- groups
 
 
+@pytest.mark.server
 async def test_a_group_is_created_once_and_deleted_once(conn):
     await create(conn)
     with pytest.raises(GroupExists, match="has a group 'group' already: "):
         await create(conn)
-    assert not await conn.ensure_persistent("people", "group", SETTINGS, update=True)
-    await conn.delete_persistent("people", "group")
+    assert not await conn.ensure_persistent(unique("people"), "group", SETTINGS, update=True)
+    await conn.delete_persistent(unique("people"), "group")
     with pytest.raises(GroupNotFound, match="has no group 'group': "):
-        await conn.delete_persistent("people", "group")
-    assert await conn.ensure_persistent("people", "group")
+        await conn.delete_persistent(unique("people"), "group")
+    assert await conn.ensure_persistent(unique("people"), "group")
 
 
 async def test_a_poison_event_is_retried_parked_and_replayed(node, conn):
@@ -306,7 +323,7 @@ async def test_a_poison_event_is_retried_parked_and_replayed(node, conn):
     # 3.9 never reports it, and from 22.6 on servers leave out zeros.
     assert retries[1:] == ([None] * 3 if node.version == "3.9.4" else [1, 2, 3])
     assert not retries[0]
-    assert await read_numbers(conn, PARKED) == [0]
+    assert await read_numbers(conn, stream_of_group("parked")) == [0]
     # Over gRPC, the first consumer stays for a moment after its last ack, and would get the replayed event.
     await trio.sleep(0.1)
     async with open_admin(node.settings, connect=node.connect) as admin:
@@ -316,15 +333,16 @@ async def test_a_poison_event_is_retried_parked_and_replayed(node, conn):
         assert (event.number, event.type, event.retry_count or 0) == (0, "Bad", 0)
         await events.ack(event)
         await assert_silent(events)
-    assert await read_numbers(conn, PARKED) == []
+    assert await read_numbers(conn, stream_of_group("parked")) == []
 
 
+@pytest.mark.server
 async def test_checkpoint_after_time_zero_disables_timed_checkpoints(conn):
     await create(conn, 3, checkpoint_after_time=0.0)
     async with consume(conn) as events:
         await events.ack(*[await next_item(events) for _ in range(3)])
         await trio.sleep(10)
-    assert await conn.last_number(CHECKPOINTS) is None
+    assert await conn.last_number(stream_of_group("checkpoint")) is None
 
 
 # --- categories

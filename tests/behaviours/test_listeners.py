@@ -7,6 +7,7 @@ import trio.testing
 from tests.behaviours.consuming import assert_server_pushes_nothing, wait_until_lost
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.listening import Seen, listen, running
+from tests.support.server import unique
 from trio_extreme import (
     ALL,
     END,
@@ -31,38 +32,41 @@ def seen():
 
 
 @pytest.mark.parametrize("seconds", [0, 5.001])
+@pytest.mark.server
 async def test_stored_and_new_events_are_handled_and_checkpointed(conn, store, seconds):
     seen = Seen(seconds=lambda event: seconds if event.number == 0 else 0)
-    await conn.append("people", new_events(2))
+    await conn.append(unique("people"), new_events(2))
     async with running(listen(conn, seen, checkpoints=store, page_size=2)):
         assert await seen.wait_for(2) == [0, 1]
         await trio.testing.wait_all_tasks_blocked()
-        assert await store.load("people") == "1@people"
-        await conn.append("people", new_events(1))
+        assert await store.load(unique("people")) == "1@" + unique("people")
+        await conn.append(unique("people"), new_events(1))
         assert await seen.wait_for(3) == [0, 1, 2]
-    assert await store.load("people") == "2@people"
+    assert await store.load(unique("people")) == "2@" + unique("people")
     assert_nothing_left(conn)
     await assert_server_pushes_nothing(conn)
 
 
+@pytest.mark.server
 async def test_a_paused_listener_resumes_at_the_next_event(conn, store, seen):
-    await conn.append("people", new_events(2))
+    await conn.append(unique("people"), new_events(2))
     listener = listen(conn, seen, checkpoints=store)
     async with running(listener):
         await seen.wait_for(2)
         assert await listener.pause() == 1
-        await conn.append("people", new_events(1))
+        await conn.append(unique("people"), new_events(1))
         await trio.sleep(10)
         assert (seen.checkpoints, listener.status.state) == ([0, 1], ListenerState.PAUSED)
         listener.resume()
         assert await seen.wait_for(3) == [0, 1, 2]
         assert await listener.pause() == 2
-        assert await store.load("people") == "2@people"
+        assert await store.load(unique("people")) == "2@" + unique("people")
 
 
+@pytest.mark.server
 async def test_a_listener_pauses_although_the_call_is_cancelled(conn):
     seen = Seen(seconds=lambda event: 5)
-    await conn.append("people", new_events(2))
+    await conn.append(unique("people"), new_events(2))
     listener = listen(conn, seen)
     async with running(listener):
         await trio.sleep(1)
@@ -72,8 +76,9 @@ async def test_a_listener_pauses_although_the_call_is_cancelled(conn):
         assert (seen.checkpoints, listener.status.state) == ([0], ListenerState.PAUSED)
 
 
+@pytest.mark.server
 async def test_a_listener_can_start_paused(conn, seen):
-    await conn.append("people", new_events(2))
+    await conn.append(unique("people"), new_events(2))
     listener = listen(conn, seen, paused=True)
     async with running(listener):
         await trio.sleep(10)
@@ -83,50 +88,54 @@ async def test_a_listener_can_start_paused(conn, seen):
         assert await seen.wait_for(2) == [0, 1]
 
 
+@pytest.mark.server
 async def test_a_listener_starts_after_its_checkpoint(conn, store, seen, three_events):
-    await store.store("people", "0@people")
+    await store.store(unique("people"), "0@" + unique("people"))
     async with running(listen(conn, seen, checkpoints=store)):
         assert await seen.wait_for(2) == [1, 2]
-        await conn.append("people", new_events(1))
+        await conn.append(unique("people"), new_events(1))
         assert await seen.wait_for(3) == [1, 2, 3]
 
 
+@pytest.mark.server
 async def test_start_at_the_end_handles_only_new_events(conn, store, seen):
-    await conn.append("people", new_events(2))
+    await conn.append(unique("people"), new_events(2))
     async with running(listen(conn, seen, checkpoints=store, start=END)):
         await trio.sleep(1)
         assert seen.checkpoints == []
-        await conn.append("people", new_events(1))
+        await conn.append(unique("people"), new_events(1))
         assert await seen.wait_for(1) == [2]
-    assert await store.load("people") == "2@people"
+    assert await store.load(unique("people")) == "2@" + unique("people")
 
 
+@pytest.mark.server
 async def test_start_at_the_end_is_stored_at_once(conn, store, seen):
     """END is the end at the first run: events between two runs are handled, also in a stream that was missing."""
-    await conn.append("people", new_events(2))
-    for stream in ("people", "missing"):
+    await conn.append(unique("people"), new_events(2))
+    for stream in (unique("people"), unique("missing")):
         async with running(listen(conn, seen, stream, checkpoints=store, start=END)):
             pass
         await conn.append(stream, new_events(2))
         async with running(listen(conn, seen, stream, checkpoints=store, start=END)):
-            await seen.wait_for(2 if stream == "people" else 4)
+            await seen.wait_for(2 if stream == unique("people") else 4)
     assert seen.checkpoints == [2, 3, 0, 1]
 
 
+@pytest.mark.server
 async def test_a_patch_replays_old_events_to_another_handler(conn, store, seen):
     again = Seen(seconds=lambda event: 1)
-    await conn.append("people", new_events(2))
+    await conn.append(unique("people"), new_events(2))
     listener = listen(conn, seen, checkpoints=store)
     async with running(listener) as nursery:
         await seen.wait_for(2)
-        nursery.start_soon(conn.append, "people", new_events(1))
+        nursery.start_soon(conn.append, unique("people"), new_events(1))
         assert await listener.patch(again) == 1
         assert again.checkpoints == [0, 1]
         assert await seen.wait_for(3) == [0, 1, 2]
         assert await listener.patch(again, first=2) == 2
         assert again.checkpoints == [0, 1, 2]
         # The listener continues with its own handler.
-        await conn.append("people", new_events(1))
+        await conn.append(unique("people"), new_events(1))
         assert await seen.wait_for(4) == [0, 1, 2, 3]
         assert again.checkpoints == [0, 1, 2]
 
@@ -152,42 +161,44 @@ async def test_a_patch_that_fails_is_cancelled_or_stops_leaves_the_listener_as_i
         assert listener.status.state is ListenerState.LIVE
 
 
+@pytest.mark.server
 async def test_stop_ends_the_listener_and_its_event_is_redelivered(conn, store):
     """Events from the same page are not handled either."""
     seen = Seen(stop_at=3)
-    await conn.append("people", new_events(10))
+    await conn.append(unique("people"), new_events(10))
     listener = listen(conn, seen, checkpoints=store)
     await listener.run()
-    assert (seen.checkpoints, await store.load("people")) == ([0, 1, 2], "2@people")
+    assert (seen.checkpoints, await store.load(unique("people"))) == ([0, 1, 2], "2@" + unique("people"))
     assert listener.status.state is ListenerState.STOPPED
     assert_nothing_left(conn)
     seen.stop_at = 5
     await listener.run()
     assert seen.checkpoints == [0, 1, 2, 3, 4]
-    await conn.append("people", new_events(1))
+    await conn.append(unique("people"), new_events(1))
     await trio.sleep(1)
     assert seen.checkpoints == [0, 1, 2, 3, 4]
 
 
+@pytest.mark.server
 async def test_pause_and_resume_are_idempotent_and_run_is_exclusive(conn, seen):
-    await conn.append("people", new_events(1))
+    await conn.append(unique("people"), new_events(1))
     listener = listen(conn, seen)
     assert await listener.pause() is None
     listener.resume()
     async with running(listener):
         await seen.wait_for(1)
-        with pytest.raises(trio.BusyResourceError, match="'people' runs already"):
+        with pytest.raises(trio.BusyResourceError, match=f"'{unique('people')}' runs already"):
             await listener.run()
         for _ in range(2):
             assert await listener.pause() == 0
         for _ in range(2):
             listener.resume()
-        await conn.append("people", new_events(1))
+        await conn.append(unique("people"), new_events(1))
         assert await seen.wait_for(2) == [0, 1]
     for _ in range(2):
         assert await listener.pause() == 1
         listener.resume()
-    await conn.append("people", new_events(1))
+    await conn.append(unique("people"), new_events(1))
     async with running(listener):
         assert await seen.wait_for(3) == [0, 1, 2]
 
@@ -204,14 +215,15 @@ async def test_a_listener_survives_a_long_outage(conn, node, seen):
 # --- listeners without checkpoints
 
 
+@pytest.mark.server
 async def test_fanout_handles_only_events_written_while_it_runs(conn, three_events, seen):
-    listener = FanoutListener(conn, "people", seen)
+    listener = FanoutListener(conn, unique("people"), seen)
     async with running(listener):
-        await conn.append("people", new_events(1))
+        await conn.append(unique("people"), new_events(1))
         await seen.wait_for(1)
-    await conn.append("people", new_events(1))
+    await conn.append(unique("people"), new_events(1))
     async with running(listener):
-        await conn.append("people", new_events(1))
+        await conn.append(unique("people"), new_events(1))
         assert await seen.wait_for(2) == [3, 5]
         with pytest.raises(trio.BusyResourceError):
             await listener.run()

@@ -17,59 +17,66 @@ from tests.behaviours.consuming import (
 from tests.support.answers import Drop, confirm, dropped
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.peer import Call, open_to
+from tests.support.server import promptly, unique
 from trio_extreme import ANY, AccessDenied, DropReason, Reconnected, StreamDeleted, StreamNotFound, SubscriptionDropped
 from trio_extreme.wire.commands import Command
 
 # --- from now on
 
 
+@pytest.mark.server
 async def test_only_new_events_arrive(conn, three_events):
-    async with conn.subscribe_live("people") as events:
-        await conn.append("people", new_events(1000))
+    async with conn.subscribe_live(unique("people")) as events:
+        await conn.append(unique("people"), new_events(1000))
         assert await take(events, 1000) == list(range(3, 1003))
         await assert_no_event(events)
     assert_nothing_left(conn)
 
 
+@pytest.mark.server
 async def test_a_missing_stream_is_followed_until_the_block_is_left(conn):
-    async with conn.subscribe_live("people") as events:
-        await conn.append("people", new_events(2))
+    async with conn.subscribe_live(unique("people")) as events:
+        await conn.append(unique("people"), new_events(2))
         assert await take(events, 2) == [0, 1]
     await assert_server_pushes_nothing(conn)
 
 
+@pytest.mark.server
 async def test_a_soft_deleted_stream_yields_only_new_events(conn, soft_deleted):
-    async with conn.subscribe_live("people") as events:
-        await conn.append("people", new_events(2))
+    async with conn.subscribe_live(unique("people")) as events:
+        await conn.append(unique("people"), new_events(2))
         assert await take(events, 2) == [3, 4]
 
 
+@pytest.mark.server
 async def test_a_soft_delete_does_not_end_the_subscription(conn):
-    async with conn.subscribe_live("people") as events:
-        await conn.append("people", new_events(2))
+    async with conn.subscribe_live(unique("people")) as events:
+        await conn.append(unique("people"), new_events(2))
         assert await take(events, 2) == [0, 1]
-        await conn.delete_stream("people", expected=ANY)
+        await conn.delete_stream(unique("people"), expected=ANY)
         with pytest.raises(StreamNotFound):
-            await conn.read_event("people", 0)
+            await conn.read_event(unique("people"), 0)
         await assert_no_event(events)
-        await conn.append("people", new_events(1))
+        await conn.append(unique("people"), new_events(1))
         assert await take(events, 1) == [2]
 
 
+@pytest.mark.server
 async def test_a_hard_delete_ends_the_subscription(conn):
-    async with conn.subscribe_live("people") as events:
-        await conn.append("people", new_events(2))
+    async with conn.subscribe_live(unique("people")) as events:
+        await conn.append(unique("people"), new_events(2))
         assert await take(events, 2) == [0, 1]
-        await conn.delete_stream("people", expected=ANY, hard=True)
-        with pytest.raises(StreamDeleted), trio.fail_after(0.01):
+        await conn.delete_stream(unique("people"), expected=ANY, hard=True)
+        with pytest.raises(StreamDeleted), promptly():
             await anext(events)
     assert_nothing_left(conn)
     await conn.ping()
 
 
+@pytest.mark.server
 async def test_a_hard_deleted_stream_raises(conn, hard_deleted):
     with pytest.raises(StreamDeleted):
-        async with conn.subscribe_live("people") as events:
+        async with conn.subscribe_live(unique("people")) as events:
             await anext(events)
     assert_nothing_left(conn)
 
@@ -83,11 +90,12 @@ async def test_a_hard_delete_does_not_end_a_subscription_to_all(conn):
         assert await take_user_streams(events, 1) == ["people"]
 
 
+@pytest.mark.server
 async def test_pushed_events_are_like_read_ones(conn):
-    async with conn.subscribe_live("people") as events:
-        await conn.append("people", new_events(1))
+    async with conn.subscribe_live(unique("people")) as events:
+        await conn.append(unique("people"), new_events(1))
         pushed = await anext(events)
-    read = await conn.read_event("people", 0)
+    read = await conn.read_event(unique("people"), 0)
     assert pushed == read
     for name in ("stream", "number", "id", "type", "data", "metadata", "created", "is_json", "checkpoint"):
         assert getattr(pushed, name) == getattr(read, name)

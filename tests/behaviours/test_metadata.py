@@ -8,6 +8,7 @@ import trio.testing
 
 from tests.behaviours.consuming import connected, read_numbers, take_until_caught_up
 from tests.support.helpers import new_events
+from tests.support.server import unique
 from trio_extreme import (
     ANY,
     END,
@@ -33,14 +34,15 @@ OPS = Credentials("ops", "changeit")
 # --- limits
 
 
+@pytest.mark.server
 async def test_metadata_is_written_and_read(conn):
-    await conn.append("persona", new_events(3))
-    written = await conn.set_metadata("persona", StreamMetadata(max_count=2, custom={"owner": "Pera Perić"}))
+    await conn.append(unique("persona"), new_events(3))
+    written = await conn.set_metadata(unique("persona"), StreamMetadata(max_count=2, custom={"owner": "Pera Perić"}))
     assert written.last == 0
-    stored = await conn.get_metadata("persona")
+    stored = await conn.get_metadata(unique("persona"))
     assert stored == StreamMetadata(max_count=2, custom={"owner": "Pera Perić"})
     assert stored.version == 0
-    assert await read_numbers(conn, "persona") == [1, 2]
+    assert await read_numbers(conn, unique("persona")) == [1, 2]
 
 
 async def test_missing_metadata_is_empty(conn):
@@ -52,12 +54,13 @@ async def test_missing_metadata_is_empty(conn):
     assert (await conn.get_metadata("persona")).version == NO_STREAM
 
 
+@pytest.mark.server
 async def test_metadata_can_be_set_before_the_first_event(conn):
-    await conn.set_metadata("persona", StreamMetadata(max_count=2), expected=NO_STREAM)
+    await conn.set_metadata(unique("persona"), StreamMetadata(max_count=2), expected=NO_STREAM)
     with pytest.raises(StreamNotFound):
-        await read_numbers(conn, "persona")
-    await conn.append("persona", new_events(3), expected=NO_STREAM)
-    assert await read_numbers(conn, "persona") == [1, 2]
+        await read_numbers(conn, unique("persona"))
+    await conn.append(unique("persona"), new_events(3), expected=NO_STREAM)
+    assert await read_numbers(conn, unique("persona")) == [1, 2]
 
 
 async def test_max_age_hides_old_events(autojump_clock):
@@ -75,68 +78,75 @@ async def test_max_age_hides_old_events(autojump_clock):
 # --- streams that were deleted
 
 
+@pytest.mark.server
 async def test_metadata_of_a_hard_deleted_stream_raises(conn):
-    await conn.append("persona", new_events(1))
-    await conn.set_metadata("persona", StreamMetadata(max_count=2))
-    await conn.delete_stream("persona", expected=ANY, hard=True)
+    await conn.append(unique("persona"), new_events(1))
+    await conn.set_metadata(unique("persona"), StreamMetadata(max_count=2))
+    await conn.delete_stream(unique("persona"), expected=ANY, hard=True)
     for attempt in (
-        conn.get_metadata("persona"),
-        conn.set_metadata("persona", StreamMetadata()),
-        conn.update_metadata("persona", max_count=3),
+        conn.get_metadata(unique("persona")),
+        conn.set_metadata(unique("persona"), StreamMetadata()),
+        conn.update_metadata(unique("persona"), max_count=3),
     ):
         with pytest.raises(StreamDeleted) as info:
             await attempt
-        assert info.value.stream == "persona"
+        assert info.value.stream == unique("persona")
 
 
+@pytest.mark.server
 async def test_a_soft_delete_drops_the_metadata(conn, version):
-    await conn.append("persona", new_events(2))
-    await conn.set_metadata("persona", StreamMetadata(max_count=2, custom={"owner": "Pera"}))
-    await conn.delete_stream("persona", expected=ANY)
-    stored = await conn.get_metadata("persona")
+    await conn.append(unique("persona"), new_events(2))
+    await conn.set_metadata(unique("persona"), StreamMetadata(max_count=2, custom={"owner": "Pera"}))
+    await conn.delete_stream(unique("persona"), expected=ANY)
+    stored = await conn.get_metadata(unique("persona"))
     assert stored == StreamMetadata(truncate_before=2**31 - 1 if version.startswith("3.") else 2**63 - 1)
     # New metadata brings the stream back. Its old events stay hidden.
-    await conn.update_metadata("persona", truncate_before=None, max_count=5)
-    stored = await conn.get_metadata("persona")
+    await conn.update_metadata(unique("persona"), truncate_before=None, max_count=5)
+    stored = await conn.get_metadata(unique("persona"))
     assert (stored.max_count, stored.truncate_before) == (5, 2)
-    assert await read_numbers(conn, "persona") == []
-    await conn.append("persona", new_events(1))
-    assert await read_numbers(conn, "persona") == [2]
+    assert await read_numbers(conn, unique("persona")) == []
+    await conn.append(unique("persona"), new_events(1))
+    assert await read_numbers(conn, unique("persona")) == [2]
 
 
 # --- changes
 
 
+@pytest.mark.server
 async def test_an_update_keeps_the_other_fields(conn):
     await conn.set_metadata(
-        "persona", StreamMetadata(max_count=2, acl=Acl(write="jane"), custom={"owner": "Pera", "$later": [1.5]})
+        unique("persona"), StreamMetadata(max_count=2, acl=Acl(write="jane"), custom={"owner": "Pera", "$later": [1.5]})
     )
-    stored = await conn.update_metadata("persona", max_age=timedelta(days=1), custom={"owner": None, "team": "a"})
+    stored = await conn.update_metadata(
+        unique("persona"), max_age=timedelta(days=1), custom={"owner": None, "team": "a"}
+    )
     assert stored == StreamMetadata(
         max_count=2, max_age=timedelta(days=1), acl=Acl(write="jane"), custom={"$later": [1.5], "team": "a"}
     )
     assert stored.version == 1
-    assert await conn.get_metadata("persona") == stored
-    assert (await conn.update_metadata("persona", acl=None, max_count=None)).acl == Acl()
+    assert await conn.get_metadata(unique("persona")) == stored
+    assert (await conn.update_metadata(unique("persona"), acl=None, max_count=None)).acl == Acl()
 
 
+@pytest.mark.server
 async def test_an_update_without_a_change_writes_nothing(conn):
-    await conn.update_metadata("persona", max_count=10, custom={"flag": True})
-    assert (await conn.update_metadata("persona", max_count=10)).version == 0
-    assert (await conn.update_metadata("persona")).version == 0
-    assert (await conn.update_metadata("other", max_count=None)).version == NO_STREAM
+    await conn.update_metadata(unique("persona"), max_count=10, custom={"flag": True})
+    assert (await conn.update_metadata(unique("persona"), max_count=10)).version == 0
+    assert (await conn.update_metadata(unique("persona"))).version == 0
+    assert (await conn.update_metadata(unique("other"), max_count=None)).version == NO_STREAM
     # To Python they are equal, to others they are not.
-    assert (await conn.update_metadata("persona", custom={"flag": 1})).version == 1
+    assert (await conn.update_metadata(unique("persona"), custom={"flag": 1})).version == 1
 
 
+@pytest.mark.server
 async def test_concurrent_updates_are_all_applied(conn):
     async def change(number):
-        await conn.update_metadata("persona", custom={f"key-{number}": number})
+        await conn.update_metadata(unique("persona"), custom={f"key-{number}": number})
 
     async with trio.open_nursery() as nursery:
         for number in range(12):
             nursery.start_soon(change, number)
-    stored = await conn.get_metadata("persona")
+    stored = await conn.get_metadata(unique("persona"))
     assert stored.custom == {f"key-{number}": number for number in range(12)}
     assert stored.version == 11
 
@@ -150,20 +160,21 @@ async def test_concurrent_updates_are_all_applied(conn):
     ],
     ids=["no json", "a wrong type", "not marked"],
 )
+@pytest.mark.server
 async def test_an_update_does_not_overwrite_unreadable_metadata(conn, event, problem):
-    await conn.append("persona", new_events(5))
-    await conn.append("$$persona", event)
-    stored = await conn.get_metadata("persona")
+    await conn.append(unique("persona"), new_events(5))
+    await conn.append("$$" + unique("persona"), event)
+    stored = await conn.get_metadata(unique("persona"))
     assert stored.problem.startswith(problem)
     # Servers ignore it too.
-    assert await read_numbers(conn, "persona") == [0, 1, 2, 3, 4]
+    assert await read_numbers(conn, unique("persona")) == [0, 1, 2, 3, 4]
     with pytest.raises(MetadataUnreadable) as info:
-        await conn.update_metadata("persona", max_count=1)
-    assert (info.value.stream, info.value.version, info.value.problem) == ("persona", 0, stored.problem)
-    assert (await conn.read_event("$$persona", END)).id == event.id
+        await conn.update_metadata(unique("persona"), max_count=1)
+    assert (info.value.stream, info.value.version, info.value.problem) == (unique("persona"), 0, stored.problem)
+    assert (await conn.read_event("$$" + unique("persona"), END)).id == event.id
     # `set_metadata` can replace it.
-    await conn.set_metadata("persona", StreamMetadata(max_count=1), expected=info.value.version)
-    assert await read_numbers(conn, "persona") == [4]
+    await conn.set_metadata(unique("persona"), StreamMetadata(max_count=1), expected=info.value.version)
+    assert await read_numbers(conn, unique("persona")) == [4]
 
 
 # --- rights
@@ -184,15 +195,15 @@ KEYS = {"read": "$r", "write": "$w", "read_metadata": "$mr", "write_metadata": "
 async def use(conn, right):
     """Do what this right allows, as Jane."""
     if right == "read":
-        await conn.read_event("persona", END, credentials=JANE)
+        await conn.read_event(unique("persona"), END, credentials=JANE)
     elif right == "write":
-        await conn.append("persona", new_events(1), credentials=JANE)
+        await conn.append(unique("persona"), new_events(1), credentials=JANE)
     elif right == "read_metadata":
-        await conn.get_metadata("persona", credentials=JANE)
+        await conn.get_metadata(unique("persona"), credentials=JANE)
     elif right == "write_metadata":
-        await conn.set_metadata("persona", await conn.get_metadata("persona"), credentials=JANE)
+        await conn.set_metadata(unique("persona"), await conn.get_metadata(unique("persona")), credentials=JANE)
     else:
-        await conn.delete_stream("persona", expected=ANY, credentials=JANE)
+        await conn.delete_stream(unique("persona"), expected=ANY, credentials=JANE)
 
 
 @pytest.mark.parametrize("given", KEYS)

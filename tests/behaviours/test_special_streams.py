@@ -20,6 +20,7 @@ from tests.behaviours.consuming import (
 )
 from tests.support.helpers import new_events
 from tests.support.peer import Call
+from tests.support.server import unique
 from trio_extreme import ANY, END, AccessDenied, CaughtUp, Credentials, Event, FrameTooLarge, NewEvent
 
 # --- links
@@ -27,24 +28,25 @@ from trio_extreme import ANY, END, AccessDenied, CaughtUp, Credentials, Event, F
 
 async def link_people(conn, count):
     """Append this many links, after two ordinary events."""
-    await conn.append("people", new_events(count))
-    await conn.append("links", new_events(2))
-    async for event in conn.read_stream("people"):
-        await conn.append("links", NewEvent.link(event))
+    await conn.append(unique("people"), new_events(count))
+    await conn.append(unique("links"), new_events(2))
+    async for event in conn.read_stream(unique("people")):
+        await conn.append(unique("links"), NewEvent.link(event))
 
 
+@pytest.mark.server
 async def test_links_are_counted_by_their_own_numbers(conn):
     await link_people(conn, 3)
-    async with conn.subscribe("links", page_size=2) as events:
+    async with conn.subscribe(unique("links"), page_size=2) as events:
         read = [await next_item(events) for _ in range(5)]
-        await conn.append("people", new_events(1))
-        await conn.append("links", NewEvent.link(await conn.read_event("people", 3)))
+        await conn.append(unique("people"), new_events(1))
+        await conn.append(unique("links"), NewEvent.link(await conn.read_event(unique("people"), 3)))
         read.append(await next_item(events))
-    assert [(event.stream, event.number) for event in read[2:]] == [("people", number) for number in range(4)]
+    assert [(event.stream, event.number) for event in read[2:]] == [(unique("people"), number) for number in range(4)]
     assert [event.checkpoint for event in read] == list(range(6))
-    async with conn.subscribe("links", after=read[3].checkpoint) as events:
+    async with conn.subscribe(unique("links"), after=read[3].checkpoint) as events:
         assert await take_until_caught_up(events) == [2, 3]
-    async with conn.subscribe("links", start=3, resolve_links=False) as events:
+    async with conn.subscribe(unique("links"), start=3, resolve_links=False) as events:
         assert await take_until_caught_up(events) == [3, 4, 5]
 
 
@@ -80,12 +82,13 @@ async def test_a_link_to_a_tombstone_does_not_end_a_subscription(conn):
                 assert checkpoints[1] == checkpoints[0] + 1
 
 
+@pytest.mark.server
 async def test_an_event_with_the_type_of_a_tombstone_is_delivered(conn):
     """Any event can have this type. Only the event number marks a tombstone."""
-    async with conn.subscribe("people") as events, conn.subscribe_live("people") as live:
+    async with conn.subscribe(unique("people")) as events, conn.subscribe_live(unique("people")) as live:
         await take_until_caught_up(events)
         for number in range(3):
-            await conn.append("people", NewEvent("$streamDeleted"))
+            await conn.append(unique("people"), NewEvent("$streamDeleted"))
             assert await take(events, 1) == await take(live, 1) == [number]
 
 
@@ -93,20 +96,25 @@ async def test_an_event_with_the_type_of_a_tombstone_is_delivered(conn):
 
 
 @pytest.mark.parametrize("metadata", [{"$maxCount": 3}, {"$tb": 7}])
+@pytest.mark.server
 async def test_truncated_events_are_skipped(metadata, conn):
-    await conn.append("$$people", NewEvent.json("$metadata", metadata))
-    await conn.append("people", new_events(10))
-    async with conn.subscribe("people", page_size=2) as events, conn.subscribe("people", after=1) as later:
+    await conn.append("$$" + unique("people"), NewEvent.json("$metadata", metadata))
+    await conn.append(unique("people"), new_events(10))
+    async with (
+        conn.subscribe(unique("people"), page_size=2) as events,
+        conn.subscribe(unique("people"), after=1) as later,
+    ):
         assert await take_items(events, 4) == await take_items(later, 4) == [7, 8, 9, CaughtUp()]
-        await conn.append("people", new_events(3))
+        await conn.append(unique("people"), new_events(3))
         assert await take_items(events, 3) == await take_items(later, 3) == [10, 11, 12]
 
 
+@pytest.mark.server
 async def test_a_truncation_between_pages_skips_ahead(conn):
-    await conn.append("people", new_events(100))
-    async with conn.subscribe("people", page_size=2) as events:
+    await conn.append(unique("people"), new_events(100))
+    async with conn.subscribe(unique("people"), page_size=2) as events:
         assert await take(events, 1) == [0]
-        await conn.append("$$people", NewEvent.json("$metadata", {"$tb": 95}))
+        await conn.append("$$" + unique("people"), NewEvent.json("$metadata", {"$tb": 95}))
         numbers = await take_until_caught_up(events)
         assert numbers[-5:] == [95, 96, 97, 98, 99]
         assert len(numbers) < 10
@@ -126,11 +134,12 @@ async def test_max_count_one_does_not_stall_a_subscription(node):
             await assert_no_event(events)
 
 
+@pytest.mark.server
 async def test_a_truncation_past_the_end_hides_new_events_too(conn, three_events):
-    await conn.append("$$people", NewEvent.json("$metadata", {"$tb": 10}))
-    async with conn.subscribe("people") as events, conn.subscribe("people", after=1) as later:
+    await conn.append("$$" + unique("people"), NewEvent.json("$metadata", {"$tb": 10}))
+    async with conn.subscribe(unique("people")) as events, conn.subscribe(unique("people"), after=1) as later:
         assert await take_items(events, 1) == await take_items(later, 1) == [CaughtUp()]
-        await conn.append("people", new_events(10))
+        await conn.append(unique("people"), new_events(10))
         assert await take(events, 3) == await take(later, 3) == [10, 11, 12]
 
 

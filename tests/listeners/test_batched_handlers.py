@@ -3,10 +3,10 @@
 from dataclasses import dataclass
 
 import pytest
-import trio
 
 from tests.checkpoints.models import SqliteModel
 from tests.support.listening import listen, run_for, running
+from tests.support.server import promptly, unique
 from trio_extreme import ALL, STOP, Handlers, NewEvent, Park, Retry, Stop
 
 
@@ -43,37 +43,40 @@ def model(path):
     return SqliteModel(path)
 
 
+@pytest.mark.server
 async def test_events_share_a_transaction_and_a_live_one_does_not_wait(conn, model):
     recorder = Recorder(model)
-    written = await conn.append("people", [*counted(4), NewEvent("Ignored")])
+    written = await conn.append(unique("people"), [*counted(4), NewEvent("Ignored")])
     listener = listen(conn, recorder.handlers, checkpoints=model.store(), batch=3)
     async with running(listener):
         await listener.reached(written)
-        with trio.fail_after(0.1):
-            await listener.reached(await conn.append("people", counted(1)))
+        with promptly(0.1):
+            await listener.reached(await conn.append(unique("people"), counted(1)))
     assert list(recorder.transactions.values()) == [[0, 1, 2], [3], [0]]
     assert (model.rows(), listener.status.handled) == ([0, 1, 2, 3, 5], 6)
 
 
+@pytest.mark.server
 async def test_only_the_failing_event_is_retried_and_parked(conn, model):
     recorder = Recorder(model, failing=[2])
-    await conn.append("people", [*counted(6), NewEvent.json("Counted", {"many": "some"})])
-    on_error = Retry(1, then=Park("parked"))
+    await conn.append(unique("people"), [*counted(6), NewEvent.json("Counted", {"many": "some"})])
+    on_error = Retry(1, then=Park(unique("parked")))
     await run_for(listener := listen(conn, recorder.handlers, checkpoints=model.store(), batch=9, on_error=on_error))
     assert list(recorder.transactions.values()) == [[0, 1, 2], [0, 1], [2], [2], [3, 4, 5], [3, 4, 5]]
-    assert [event.number async for event in conn.read_stream("parked")] == [2, 6]
-    assert (model.rows(), listener.status.handled, await model.store().load("people")) == (
+    assert [event.number async for event in conn.read_stream(unique("parked"))] == [2, 6]
+    assert (model.rows(), listener.status.handled, await model.store().load(unique("people"))) == (
         [0, 1, 3, 4, 5],
         7,
-        "6@people",
+        "6@" + unique("people"),
     )
 
 
 @pytest.mark.parametrize("last", [0, 2, 3])
 @pytest.mark.parametrize("ending", ["error", "Stop", "STOP"])
+@pytest.mark.server
 async def test_a_listener_ends_exactly_before_the_event(conn, model, ending, last):
     recorder = Recorder(model, stop_at=last) if ending == "STOP" else Recorder(model, failing=[last])
-    await conn.append("people", counted(4))
+    await conn.append(unique("people"), counted(4))
     on_error = Stop() if ending == "Stop" else None
     listener = listen(conn, recorder.handlers, checkpoints=model.store(), batch=9, on_error=on_error)
     if ending == "error":
@@ -96,18 +99,20 @@ async def test_a_listener_to_the_log_does_not_get_its_parked_links(conn, model):
     assert (model.rows(), await conn.last_number("parked"), "parked" in others) == ([0, 2], 0, False)
 
 
+@pytest.mark.server
 async def test_without_transactions_no_event_is_handled_twice(conn, store):
     recorder = Recorder(failing=[1], stop_at=7)
-    await conn.append("people", counted(9))
-    await listen(conn, recorder.handlers, checkpoints=store, batch=3, on_error=Park("parked")).run()
+    await conn.append(unique("people"), counted(9))
+    await listen(conn, recorder.handlers, checkpoints=store, batch=3, on_error=Park(unique("parked"))).run()
     assert (recorder.calls, store.stored) == (list(range(8)), ["2", "5", "6"])
 
 
+@pytest.mark.server
 async def test_a_wrapper_can_pass_a_list_on(conn):
     async def wrapper(events):
         return await recorder.handlers(events)
 
     recorder = Recorder(stop_at=3)
-    await conn.append("people", counted(5))
+    await conn.append(unique("people"), counted(5))
     await listen(conn, wrapper, batch=9).run()
     assert recorder.calls == [0, 1, 2, 3]

@@ -10,11 +10,13 @@ import trio
 from tests.sessions.steps import always_both_protocols
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, run_for, running
+from tests.support.server import unique
 from trio_extreme import ALL, STOP, Filter, NewEvent, Park, Retry, Skip, Stop
 
 
+@pytest.mark.server
 async def test_a_handler_error_is_raised_unwrapped_and_its_event_is_redelivered(conn, store, seen):
-    await conn.append("people", new_events(3))
+    await conn.append(unique("people"), new_events(3))
     error = KeyError("why")
     seen.errors = {1: [error]}
     listener = listen(conn, seen, checkpoints=store)
@@ -37,49 +39,58 @@ async def test_retry_backs_off_and_raises_the_last_error(conn, seen):
 
 
 @pytest.mark.parametrize("on_error", [Skip(), Retry(1, backoff=0.1, then=Skip())], ids=["skip", "retry"])
+@pytest.mark.server
 async def test_skip_continues_and_logs_only_the_error_type(conn, on_error, caplog, store, seen):
-    await conn.append("people", new_events(3))
+    await conn.append(unique("people"), new_events(3))
     seen.errors = {1: [KeyError("secret"), KeyError("secret")]}
     listener = listen(conn, seen, checkpoints=store, on_error=on_error)
     await run_for(listener)
     assert (seen.checkpoints, store.stored) == ([0, 2], ["0", "1", "2"])
     (record,) = [record for record in caplog.records if record.levelno == logging.ERROR]
-    assert record.getMessage() == "listener 'people' skipped <Event people/1 happened>, whose handler raised KeyError"
+    name = unique("people")
+    assert record.getMessage() == f"listener '{name}' skipped <Event {name}/1 happened>, whose handler raised KeyError"
     assert isinstance(listener.status.last_error, KeyError)
 
 
+@pytest.mark.server
 async def test_stop_ends_the_listener_before_the_failed_event(conn, store, seen, caplog):
-    await conn.append("people", new_events(3))
+    await conn.append(unique("people"), new_events(3))
     seen.errors = {1: [KeyError()]}
     await listen(conn, seen, checkpoints=store, on_error=Stop()).run()
     assert (seen.checkpoints, store.stored) == ([0], ["0"])
-    assert "listener 'people' ends at <Event people/1 happened>" in caplog.text
+    assert f"listener '{unique('people')}' ends at <Event {unique('people')}/1 happened>" in caplog.text
 
 
+@pytest.mark.server
 async def test_park_appends_one_link_with_the_reason(conn, store, seen):
-    await conn.append("people", new_events(3))
+    await conn.append(unique("people"), new_events(3))
     seen.errors = {1: [KeyError("the reason")]}
-    await run_for(listen(conn, seen, checkpoints=store, on_error=Park("parked")))
+    await run_for(listen(conn, seen, checkpoints=store, on_error=Park(unique("parked"))))
     assert (seen.checkpoints, store.stored) == ([0, 2], ["0", "1", "2"])
-    event = await conn.read_event("parked", 0)
-    assert (event.stream, event.number, event.data) == ("people", 1, b"1")
-    assert json.loads(event.link.metadata) == {"listener": "people", "error": "KeyError", "reason": "'the reason'"}
+    event = await conn.read_event(unique("parked"), 0)
+    assert (event.stream, event.number, event.data) == (unique("people"), 1, b"1")
+    assert json.loads(event.link.metadata) == {
+        "listener": unique("people"),
+        "error": "KeyError",
+        "reason": "'the reason'",
+    }
     # If it dies before it stores the checkpoint, the event is still parked only once.
-    await store.store("people", "0@people")
+    await store.store(unique("people"), "0@" + unique("people"))
     seen.errors = {1: [KeyError("the reason")]}
-    await run_for(listen(conn, seen, checkpoints=store, on_error=Park("parked")))
-    assert await conn.last_number("parked") == 0
+    await run_for(listen(conn, seen, checkpoints=store, on_error=Park(unique("parked"))))
+    assert await conn.last_number(unique("parked")) == 0
 
 
+@pytest.mark.server
 async def test_two_events_with_one_id_are_both_parked(conn, seen):
     event = NewEvent("happened")
-    for stream in ("order-1", "order-2"):
+    for stream in (unique("order-1"), unique("order-2")):
         written = await conn.append(stream, event)
         seen.errors[written.position] = [KeyError()]
-    listener = listen(conn, seen, ALL, filter=Filter.by_stream("order-"), on_error=Park("parked"))
+    listener = listen(conn, seen, ALL, filter=Filter.by_stream(unique("order-")), on_error=Park(unique("parked")))
     await run_for(listener)
-    links = [link.data async for link in conn.read_stream("parked", resolve_links=False)]
-    assert links == [b"0@order-1", b"0@order-2"]
+    links = [link.data async for link in conn.read_stream(unique("parked"), resolve_links=False)]
+    assert links == [f"0@{unique(stream)}".encode() for stream in ("order-1", "order-2")]
 
 
 @pytest.mark.parametrize("concurrency", [1, 2])
@@ -132,27 +143,29 @@ class BatchHandler:
         return STOP if 9 in numbers else None
 
 
+@pytest.mark.server
 async def test_the_checkpoint_follows_each_batch(conn, store):
     handler = BatchHandler()
-    await conn.append("people", new_events(9))
+    await conn.append(unique("people"), new_events(9))
     listener = listen(conn, handler, checkpoints=store, batch=3, page_size=4)
     await run_for(listener)
     assert handler.batches == [[0, 1, 2], [3], [4, 5, 6], [7], [8]]
     assert store.stored == ["2", "3", "6", "7", "8"]
     assert listener.status.handled == 9
-    await conn.append("people", new_events(2))
+    await conn.append(unique("people"), new_events(2))
     await listener.run()
     assert store.stored[5:] == []
 
 
+@pytest.mark.server
 async def test_only_the_failing_events_of_a_batch_are_skipped_or_parked(conn, store):
     handler = BatchHandler(1, 4)
-    await conn.append("people", new_events(6))
+    await conn.append(unique("people"), new_events(6))
     await run_for(listen(conn, handler, checkpoints=store, batch=3, on_error=Retry(1, backoff=0.1, then=Skip())))
     assert handler.batches == [[0], [2], [3], [5]]
     assert store.stored[-1] == "5"
-    await run_for(listen(conn, BatchHandler(1, 4), batch=3, on_error=Park("parked")))
-    assert [event.number async for event in conn.read_stream("parked")] == [1, 4]
+    await run_for(listen(conn, BatchHandler(1, 4), batch=3, on_error=Park(unique("parked"))))
+    assert [event.number async for event in conn.read_stream(unique("parked"))] == [1, 4]
     with pytest.raises(KeyError):
         await listen(conn, BatchHandler(1), batch=3).run()
 

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 import pytest
 
 from tests.support.listening import listen, run_for
+from tests.support.server import unique
 from trio_extreme import (
     ALL,
     START,
@@ -63,23 +64,25 @@ def replica(types, cls, **options):
 @pytest.fixture
 async def loans(conn):
     events = [NewEvent.of(Lent("ana")), NewEvent("Noted"), NewEvent.of(Returned()), new_types().encode(LentV2("ben"))]
-    await conn.append("loans", events)
+    await conn.append(unique("loans"), events)
 
 
+@pytest.mark.server
 async def test_by_default_an_unknown_type_is_skipped(conn, loans):
     handlers, bodies = replica(old_types(), Lent)
-    listener = listen(conn, handlers, "loans")
+    listener = listen(conn, handlers, unique("loans"))
     await run_for(listener)
     assert (bodies, listener.status.last_error) == ([Lent("ana")], None)
 
 
 @pytest.mark.parametrize("batch", [None, 10])
+@pytest.mark.server
 async def test_a_strict_old_replica_leaves_a_new_version_to_a_new_one(conn, loans, batch):
     store = MemoryCheckpoints()
     (old, seen_by_old), (new, seen_by_new) = replica(old_types(), Lent, strict=True), replica(new_types(), LentV2)
-    with pytest.raises(UnknownEventType, match="event 3 of stream 'loans'"):
-        await listen(conn, old, "loans", checkpoints=store, batch=batch).run()
-    await run_for(listen(conn, new, "loans", checkpoints=store))
+    with pytest.raises(UnknownEventType, match=f"event 3 of stream '{unique('loans')}'"):
+        await listen(conn, old, unique("loans"), checkpoints=store, batch=batch).run()
+    await run_for(listen(conn, new, unique("loans"), checkpoints=store))
     assert (seen_by_old, seen_by_new) == ([Lent("ana")], [LentV2("ben")])
 
 
@@ -99,15 +102,15 @@ async def test_strict_handlers_pass_what_is_known_named_or_of_the_system(conn, l
     assert others[-4:] == ["Noted", "Returned", "Named", "$metadata"]
 
 
+@pytest.mark.server
 async def test_a_group_parks_an_unknown_type_and_upgrades_an_old_one(conn, loans):
-    await conn.append("loans", NewEvent("Lent.v3"))
-    await conn.create_persistent("loans", "group", PersistentSettings(start_from=START))
+    await conn.append(unique("loans"), NewEvent("Lent.v3"))
+    await conn.create_persistent(unique("loans"), "group", PersistentSettings(start_from=START))
     handlers, bodies = replica(new_types(), LentV2, strict=True)
-    await run_for(GroupListener(conn, "loans", "group", handlers), 5)
+    await run_for(GroupListener(conn, unique("loans"), "group", handlers), 5)
     assert bodies == [LentV2("ana"), LentV2("ben")]
-    assert [event.type async for event in conn.read_stream("$persistentsubscription-loans::group-parked")] == [
-        "Lent.v3"
-    ]
+    parked = f"$persistentsubscription-{unique('loans')}::group-parked"
+    assert [event.type async for event in conn.read_stream(parked)] == ["Lent.v3"]
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,7 @@ import trio
 
 from tests.support.helpers import new_events
 from tests.support.listening import listen, run_for, running
+from tests.support.server import unique
 from trio_extreme import STOP, CheckpointError, ListenerState, Park, Retry, Skip, SqliteCheckpoints, SubscriptionDropped
 
 
@@ -41,18 +42,21 @@ def rows(path):
 
 
 @pytest.mark.parametrize("batch", [None, 2])
+@pytest.mark.server
 async def test_each_event_counts_once_despite_errors(conn, store, path, batch):
     insert = Insert()
-    await conn.append("people", new_events(6))
+    await conn.append(unique("people"), new_events(6))
     insert.errors = {1: [KeyError(), ValueError()], 4: [KeyError(), KeyError(), KeyError(), KeyError()]}
     listener = listen(conn, insert, checkpoints=store, batch=batch)
     for error in (KeyError, ValueError):
         with pytest.raises(error):
             await listener.run()
-    assert (rows(path), await store.load("people")) == (([0], "0@people") if batch is None else ([], None))
+    assert (rows(path), await store.load(unique("people"))) == (
+        ([0], "0@" + unique("people")) if batch is None else ([], None)
+    )
     await run_for(listen(conn, insert, checkpoints=store, batch=batch, on_error=Retry(1, backoff=1, then=Skip())))
-    assert (rows(path), await store.load("people")) == ([0, 1, 2, 3, 5], "5@people")
-    await conn.append("people", new_events(3))
+    assert (rows(path), await store.load(unique("people"))) == ([0, 1, 2, 3, 5], "5@" + unique("people"))
+    await conn.append(unique("people"), new_events(3))
     insert.stop_at = 7
     await listener.run()
     assert rows(path) == ([0, 1, 2, 3, 5, 6] if batch is None else [0, 1, 2, 3, 5])
@@ -94,9 +98,10 @@ async def test_on_error_does_not_apply_to_a_locked_file(conn, store, path, on_er
     assert rows(path) == [0, 1]
 
 
+@pytest.mark.server
 async def test_a_patch_does_not_move_the_checkpoint(conn, store, path):
     insert, again = Insert(), Insert()
-    await conn.append("people", new_events(3))
+    await conn.append(unique("people"), new_events(3))
     listener = listen(conn, insert, checkpoints=store)
     async with running(listener):
         await listener.reached(2)
@@ -104,12 +109,13 @@ async def test_a_patch_does_not_move_the_checkpoint(conn, store, path):
         with pytest.raises(KeyError):
             await listener.patch(again)
         assert await listener.patch(again, first=1) == 2
-        assert (rows(path), await store.load("people")) == ([0, 1, 2, 0, 1, 2], "2@people")
-        written = await conn.append("people", new_events(1))
+        assert (rows(path), await store.load(unique("people"))) == ([0, 1, 2, 0, 1, 2], "2@" + unique("people"))
+        written = await conn.append(unique("people"), new_events(1))
         await listener.reached(written)
     assert rows(path)[6:] == [3]
 
 
+@pytest.mark.server
 async def test_a_listener_that_ends_rolls_back_its_patch(conn, store, path):
     listener = listen(conn, Insert(), checkpoints=store)
     outcome = []
@@ -119,11 +125,11 @@ async def test_a_listener_that_ends_rolls_back_its_patch(conn, store, path):
         await trio.sleep(1000)
 
     async def patch():
-        with pytest.raises(SubscriptionDropped, match="'people' ended before its patch was done"):
+        with pytest.raises(SubscriptionDropped, match=f"'{unique('people')}' ended before its patch was done"):
             await listener.patch(slow)
         outcome.append(rows(path))
 
-    await conn.append("people", new_events(2))
+    await conn.append(unique("people"), new_events(2))
     async with trio.open_nursery() as nursery, running(listener):
         await listener.reached(1)
         nursery.start_soon(patch)

@@ -11,6 +11,7 @@ from tests.checkpoints.models import AlchemyModel, SqliteModel, store_of_the_gui
 from tests.sessions.steps import always_both_protocols
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, run_for, running
+from tests.support.server import unique
 from trio_extreme import (
     ALL,
     END,
@@ -97,8 +98,9 @@ async def test_a_checkpoint_of_another_filter_is_logged(conn, store, path, caplo
 
 @pytest.mark.parametrize(("options", "stores"), [({}, 1), ({"checkpoint_events": 1}, 20)])
 @always_both_protocols
+@pytest.mark.server
 async def test_checkpoint_seconds_alone_stores_by_time_only(conn, store, seen, options, stores):
-    await conn.append("people", new_events(20))
+    await conn.append(unique("people"), new_events(20))
     async with running(listen(conn, seen, checkpoints=store, checkpoint_seconds=5, **options)):
         await trio.sleep(6)
         assert (len(store.stored), store.stored[-1]) == (stores, "19")
@@ -132,17 +134,18 @@ async def test_a_slow_last_store_is_waited_for_or_logged(conn, store, seen, capl
 
 @pytest.mark.parametrize("error", [OSError("down"), ExceptionGroup("its own", [OSError()])], ids=["plain", "group"])
 @always_both_protocols
+@pytest.mark.server
 async def test_concurrent_handlers_that_fail_together_raise_one_error(conn, caplog, error):
     async def handle(event):
         with trio.CancelScope(shield=True):
             await trio.sleep(1)
         raise error
 
-    await conn.append("people", new_events(20))
+    await conn.append(unique("people"), new_events(20))
     with pytest.raises(type(error)) as caught:
         await listen(conn, handle, concurrency=4).run()
     assert repr(caught.value) == repr(error)
-    assert caplog.text.count(f"'people' also failed with {type(error).__name__}") == 3
+    assert caplog.text.count(f"'{unique('people')}' also failed with {type(error).__name__}") == 3
 
 
 @pytest.mark.parametrize("way", ["plain", "transactional", "traced", "log", "caught_up"])
@@ -163,11 +166,12 @@ async def test_a_function_that_returns_nothing_awaitable_ends_the_listener(conn,
     assert (listener.status.handled, await conn.last_number("parked")) == (0, None)
 
 
+@pytest.mark.server
 async def test_a_type_error_inside_a_handler_is_the_events_fault(conn, path, seen):
     seen.errors = {0: [TypeError()]}
     listener = listen(conn, seen, checkpoints=SqliteModel(path).store(), on_error=Skip())
     async with running(listener):
-        await listener.reached(await conn.append("people", new_events(2)))
+        await listener.reached(await conn.append(unique("people"), new_events(2)))
     assert (seen.checkpoints, listener.status.errors) == ([1], 1)
 
 
@@ -187,16 +191,17 @@ async def test_parking_waits_for_a_server_but_not_for_a_replica_to_lead(conn, se
 # --- stores
 
 
+@pytest.mark.server
 async def test_a_full_disk_is_no_reason_to_skip(conn, path):
     async def handle(event, db):
         await db.fetchall("PRAGMA max_page_count = 10")
         await db.execute("INSERT INTO seen VALUES (zeroblob(1000000))")
 
     store = SqliteModel(path).store()
-    await conn.append("people", new_events(1))
+    await conn.append(unique("people"), new_events(1))
     with pytest.raises(CheckpointError, match="disk is full"):
         await listen(conn, handle, checkpoints=store, on_error=Skip()).run()
-    assert await store.load("people") is None
+    assert await store.load(unique("people")) is None
 
 
 async def test_a_function_gets_the_connection_of_sqlite_inside_the_transaction(path):
@@ -259,23 +264,25 @@ async def test_a_commit_that_takes_effect_late_is_not_taken_for_a_rival(conn, pa
     assert model.rows() == [0, 1]
 
 
+@pytest.mark.server
 async def test_any_other_error_of_a_store_ends_the_listener(conn, path):
     model = AlchemyModel(f"sqlite:///{path}")
     store = FlakyStore(model.engine)
     store.error = OSError()
-    await conn.append("people", new_events(1))
+    await conn.append(unique("people"), new_events(1))
     with pytest.raises(CheckpointError, match="the transaction failed with OSError"):
         await listen(conn, model.insert, checkpoints=store, on_error=Skip()).run()
-    assert (model.rows(), await store.load("people")) == ([], None)
+    assert (model.rows(), await store.load(unique("people"))) == ([], None)
 
 
+@pytest.mark.server
 async def test_a_store_that_never_finds_the_old_checkpoint_ends_the_listener(conn, path):
     class Forgetful(store_of_the_guide()):
         async def replace(self, db, name, checkpoint):
             return ""
 
     model = AlchemyModel(f"sqlite:///{path}")
-    await conn.append("people", new_events(1))
+    await conn.append(unique("people"), new_events(1))
     with pytest.raises(CheckpointError, match="was changed by another listener"):
         await listen(conn, model.insert, checkpoints=Forgetful(model.engine)).run()
 

@@ -9,6 +9,7 @@ import trio
 from tests.behaviours.consuming import read_numbers
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, run_for, running
+from tests.support.server import unique
 from trio_extreme import (
     ANY,
     START,
@@ -29,7 +30,6 @@ from trio_extreme import (
 
 JOBS, BAD = 8, 3
 HEALTHY = [number for number in range(JOBS) if number != BAD]
-PARKED = "$persistentsubscription-jobs::g-parked"
 
 
 @pytest.fixture(params=["4.1.1", "26.1"])
@@ -40,13 +40,17 @@ def version(request):
 @pytest.fixture
 async def conn(conn, autojump_clock):
     """A connection to a node that has the jobs and their group."""
-    await conn.append("jobs", new_events(JOBS))
-    await conn.create_persistent("jobs", "g", PersistentSettings(start_from=START))
+    await conn.append(unique("jobs"), new_events(JOBS))
+    await conn.create_persistent(unique("jobs"), "g", PersistentSettings(start_from=START))
     return conn
 
 
+def parked_stream():
+    return f"$persistentsubscription-{unique('jobs')}::g-parked"
+
+
 def listen(conn, handle, **options):
-    return GroupListener(conn, "jobs", "g", handle, **options)
+    return GroupListener(conn, unique("jobs"), "g", handle, **options)
 
 
 def failing(seconds=0.1):
@@ -63,12 +67,13 @@ async def remaining(conn):
     return sorted(seen.checkpoints)
 
 
+@pytest.mark.server
 async def test_by_default_a_bad_event_is_parked_and_harms_no_other(conn, caplog):
     seen = failing()
     listener = listen(conn, seen)
     await run_for(listener, 100)
     assert seen.checkpoints == HEALTHY
-    (parked,) = [event async for event in conn.read_stream(PARKED)]
+    (parked,) = [event async for event in conn.read_stream(parked_stream())]
     assert parked.number == BAD
     assert (listener.status.handled, listener.status.errors) == (JOBS - 1, 4)
     assert isinstance(listener.status.last_error, ZeroDivisionError)
@@ -77,11 +82,12 @@ async def test_by_default_a_bad_event_is_parked_and_harms_no_other(conn, caplog)
     assert await remaining(conn) == []
 
 
+@pytest.mark.server
 async def test_a_retry_that_succeeds_parks_nothing(conn, seen):
     seen.errors[BAD] = [KeyError()]
     await run_for(listen(conn, seen))
     assert seen.checkpoints == list(range(JOBS))
-    assert await read_numbers(conn, PARKED, missing_ok=True) == []
+    assert await read_numbers(conn, parked_stream(), missing_ok=True) == []
 
 
 async def test_events_are_handled_concurrently(conn):
@@ -102,29 +108,33 @@ async def test_events_are_handled_concurrently(conn):
         (NakAction.SKIP, 1, []),
     ],
 )
+@pytest.mark.server
 async def test_on_error_applies_to_the_bad_event_alone(conn, on_error, errors, parked):
     seen = failing()
     listener = listen(conn, seen, concurrency=4, on_error=on_error)
     await run_for(listener)
     assert (sorted(seen.checkpoints), listener.status.errors) == (HEALTHY, errors)
-    assert await read_numbers(conn, PARKED, missing_ok=True) == parked
+    assert await read_numbers(conn, parked_stream(), missing_ok=True) == parked
     assert await remaining(conn) == []
 
 
+@pytest.mark.server
 async def test_an_event_can_be_parked_in_a_stream(conn):
-    await run_for(listen(conn, failing(), on_error=Park("bad-jobs")))
-    (event,) = [event async for event in conn.read_stream("bad-jobs")]
-    assert (event.number, json.loads(event.link.metadata)["listener"]) == (BAD, "jobs::g")
+    await run_for(listen(conn, failing(), on_error=Park(unique("bad-jobs"))))
+    (event,) = [event async for event in conn.read_stream(unique("bad-jobs"))]
+    assert (event.number, json.loads(event.link.metadata)["listener"]) == (BAD, unique("jobs::g"))
     assert await remaining(conn) == []
 
 
+@pytest.mark.server
 async def test_an_event_that_cannot_be_parked_ends_the_listener_and_stays(conn):
-    await conn.delete_stream("bad-jobs", expected=ANY, hard=True)
+    await conn.delete_stream(unique("bad-jobs"), expected=ANY, hard=True)
     with pytest.raises(StreamDeleted):
-        await run_for(listen(conn, failing(), on_error=Park("bad-jobs")))
+        await run_for(listen(conn, failing(), on_error=Park(unique("bad-jobs"))))
     assert BAD in await remaining(conn)
 
 
+@pytest.mark.server
 async def test_without_a_policy_the_others_finish_and_the_first_error_is_raised_bare(conn):
     seen = failing()
     seen.errors[BAD + 1] = [ZeroDivisionError()]
@@ -135,6 +145,7 @@ async def test_without_a_policy_the_others_finish_and_the_first_error_is_raised_
 
 
 @pytest.mark.parametrize("how", ["policy", "result"])
+@pytest.mark.server
 async def test_stop_leaves_the_event_for_the_next_run(conn, how):
     seen = failing() if how == "policy" else Seen(stop_at=BAD)
     with trio.fail_after(10):
@@ -142,6 +153,7 @@ async def test_stop_leaves_the_event_for_the_next_run(conn, how):
     assert await remaining(conn) == list(range(BAD, JOBS))
 
 
+@pytest.mark.server
 async def test_stop_lets_the_handlers_finish(conn):
     seen = Seen(seconds=lambda _: 2)
     listener = listen(conn, seen, concurrency=2)
@@ -152,11 +164,12 @@ async def test_stop_lets_the_handlers_finish(conn):
         await trio.sleep(1)
         listener.stop()
     assert sorted(seen.checkpoints) == [0, 1]
-    assert repr(listener) == "<GroupListener 'jobs::g': stopped, 2 events handled>"
+    assert repr(listener) == f"<GroupListener '{unique('jobs')}::g': stopped, 2 events handled>"
     await run_for(listener, 100)
     assert sorted(seen.checkpoints) == list(range(JOBS))
 
 
+@pytest.mark.server
 async def test_stop_does_not_wait_for_a_retry(conn):
     listener = listen(conn, failing(0), on_error=Retry(backoff=20, then=Skip()))
     with trio.fail_after(2):
@@ -167,6 +180,7 @@ async def test_stop_does_not_wait_for_a_retry(conn):
     assert BAD in await remaining(conn)
 
 
+@pytest.mark.server
 async def test_cancelling_acks_no_unfinished_event(conn):
     await run_for(listen(conn, Seen(seconds=lambda _: 2), concurrency=2), 3)
     assert await remaining(conn) == list(range(2, JOBS))
@@ -187,8 +201,9 @@ async def test_it_waits_for_a_server_that_is_away_and_says_so(node, conn, seen):
         listener.stop()
 
 
+@pytest.mark.server
 async def test_it_waits_while_the_group_is_full(conn, seen):
-    await conn.update_persistent("jobs", "g", PersistentSettings(start_from=START, subscriber_max_count=1))
+    await conn.update_persistent(unique("jobs"), "g", PersistentSettings(start_from=START, subscriber_max_count=1))
     first, second = listen(conn, Seen(seconds=lambda _: 2)), listen(conn, seen)
     async with running(first), running(second):
         assert second.status.state is ListenerState.WAITING
@@ -197,10 +212,11 @@ async def test_it_waits_while_the_group_is_full(conn, seen):
         assert sorted(await seen.wait_for(JOBS - 1)) == list(range(1, JOBS))
 
 
+@pytest.mark.server
 async def test_a_deleted_group_ends_it_with_one_error(conn, seen, nursery):
     async def delete():
         await trio.sleep(1)
-        await conn.delete_persistent("jobs", "g")
+        await conn.delete_persistent(unique("jobs"), "g")
 
     nursery.start_soon(delete)
     for _ in range(2):
@@ -208,6 +224,7 @@ async def test_a_deleted_group_ends_it_with_one_error(conn, seen, nursery):
             await run_for(listen(conn, seen, concurrency=3))
 
 
+@pytest.mark.server
 async def test_handlers_get_typed_events(conn):
     @dataclass
     class Mail:
@@ -219,12 +236,13 @@ async def test_handlers_get_typed_events(conn):
     async def send(event):
         sent.append((event.body, event.retry_count or 0))
 
-    await conn.append("jobs", NewEvent.of(Mail("ana")))
+    await conn.append(unique("jobs"), NewEvent.of(Mail("ana")))
     await run_for(listen(conn, handlers))
     assert sent == [(Mail("ana"), 0)]
     assert await remaining(conn) == []
 
 
+@pytest.mark.server
 async def test_a_plain_function_ends_it_whatever_on_error_says(conn):
     with pytest.raises(InvalidArgument, match="write async def"):
         await run_for(listen(conn, lambda event: None, on_error=Skip()))

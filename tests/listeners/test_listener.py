@@ -9,6 +9,7 @@ import trio.testing
 from tests.sessions.steps import GRPC, TCP, always_both_protocols
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, run_for, running
+from tests.support.server import unique
 from trio_extreme import (
     ALL,
     ANY,
@@ -31,6 +32,7 @@ async def test_access_denied_is_raised_before_the_listener_has_started(node):
                 await listener.run(task_status=Mock(started=pytest.fail))
 
 
+@pytest.mark.server
 async def test_caught_up_on_an_empty_stream_comes_before_what_is_appended_after_the_start(conn):
     calls = []
 
@@ -41,7 +43,7 @@ async def test_caught_up_on_an_empty_stream_comes_before_what_is_appended_after_
         calls.append("caught up")
 
     # It depends on the order in which Trio runs the tasks.
-    streams = [f"new-{number}" for number in range(12)]
+    streams = [unique(f"new-{number}") for number in range(12)]
     for stream in streams:
         listener = listen(conn, handle, stream, caught_up=caught_up)
         async with trio.open_nursery() as nursery:
@@ -133,10 +135,11 @@ async def wait_until_dropped(listener):
 
 
 @pytest.mark.parametrize("start", [0, 3])
+@pytest.mark.server
 async def test_reached_returns_for_events_before_the_start(conn, start, store):
-    written = await conn.append("people", new_events(3))
+    written = await conn.append(unique("people"), new_events(3))
     if not start:
-        await store.store("people", "2@people")
+        await store.store(unique("people"), "2@" + unique("people"))
     listener = listen(conn, Seen(), checkpoints=store, start=start)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(run_for, listener)
@@ -183,6 +186,7 @@ async def test_reached_returns_for_deleted_events(conn, is_deleted):
 
 
 @pytest.mark.parametrize("concurrency", [1, 2])
+@pytest.mark.server
 async def test_a_handler_cannot_call_pause_or_patch(conn, concurrency):
     async def handle(event):
         with pytest.raises(RuntimeError, match=r"pause\(\) waits until the handler has returned"):
@@ -192,7 +196,7 @@ async def test_a_handler_cannot_call_pause_or_patch(conn, concurrency):
         listener.resume()
         raise KeyError
 
-    await conn.append("people", new_events(1))
+    await conn.append(unique("people"), new_events(1))
     listener = listen(conn, handle, concurrency=concurrency)
     with pytest.raises(KeyError):
         await listener.run()
@@ -216,18 +220,19 @@ async def test_a_patch_needs_a_running_listener_without_another_patch(conn):
         assert listener.status.state is ListenerState.PAUSED
 
 
+@pytest.mark.server
 async def test_a_patch_never_passes_the_checkpoint(conn):
     """The event at its checkpoint is gone, and later ones exist."""
     seen, again = Seen(), Seen()
-    await conn.append("people", new_events(3))
+    await conn.append(unique("people"), new_events(3))
     listener = listen(conn, seen)
     async with running(listener):
         await listener.reached(2)
         await listener.pause()
-        await conn.append("people", new_events(3))
-        await conn.update_metadata("people", truncate_before=3)
+        await conn.append(unique("people"), new_events(3))
+        await conn.update_metadata(unique("people"), truncate_before=3)
         assert await listener.patch(again) == 2
         assert again.checkpoints == []
-        await conn.delete_stream("people", expected=ANY)
+        await conn.delete_stream(unique("people"), expected=ANY)
         assert await listener.patch(again) == 2
         assert again.checkpoints == []

@@ -10,6 +10,7 @@ import pydantic
 import pytest
 
 from tests.support.listening import listen, run_for
+from tests.support.server import unique
 from trio_extreme import (
     ALL,
     STOP,
@@ -56,9 +57,10 @@ def version(request):
     return request.param
 
 
+@pytest.mark.server
 async def test_an_object_goes_into_an_event_and_comes_out_of_it(conn):
-    await conn.append("orders", [NewEvent.of(PLACED, {"user": "ana"}), NewEvent.of(SHIPPED, type="shipped-v2")])
-    placed, shipped = [event async for event in conn.read_stream("orders")]
+    await conn.append(unique("orders"), [NewEvent.of(PLACED, {"user": "ana"}), NewEvent.of(SHIPPED, type="shipped-v2")])
+    placed, shipped = [event async for event in conn.read_stream(unique("orders"))]
     assert (placed.type, placed.is_json, placed.metadata) == ("Placed", True, b'{"user":"ana"}')
     assert placed.json() == {"order": str(PLACED.order), "at": "2024-05-06T07:08:00Z", "total": "19.90"}
     assert (shipped.type, shipped.json()) == ("shipped-v2", {"trackingCode": "X1"})
@@ -100,9 +102,10 @@ async def test_a_handler_for_a_class_gets_the_event_with_its_body(conn, stream, 
     assert seen == [("orders", 0, PLACED), ("orders", 2, SHIPPED)]
 
 
+@pytest.mark.server
 async def test_two_handlers_can_see_one_event_as_different_classes(conn):
-    await conn.append("orders", NewEvent.of(PLACED))
-    event = await conn.read_event("orders", 0)
+    await conn.append(unique("orders"), NewEvent.of(PLACED))
+    event = await conn.read_event(unique("orders"), 0)
     only_total, seen = make_dataclass("Placed", [("total", Decimal)]), []
 
     async def note(event):
@@ -116,10 +119,11 @@ async def test_two_handlers_can_see_one_event_as_different_classes(conn):
     assert seen == [event, event]
 
 
+@pytest.mark.server
 async def test_data_that_does_not_fit_is_an_error_of_the_handler(conn, seen):
     handlers = Handlers()
     handlers.on(Placed)(seen)
-    await conn.append("people", [NewEvent.json("Placed", {}), NewEvent("Placed", b"\xff"), NewEvent.of(PLACED)])
+    await conn.append(unique("people"), [NewEvent.json("Placed", {}), NewEvent("Placed", b"\xff"), NewEvent.of(PLACED)])
     listener = listen(conn, handlers, on_error=Skip())
     await run_for(listener)
     assert seen.checkpoints == [2]

@@ -5,6 +5,7 @@ import trio
 
 from tests.support.helpers import new_events
 from tests.support.listening import listen, run_for, running
+from tests.support.server import unique
 from trio_extreme import FanoutListener, Handlers, InvalidArgument, NewEvent, Park, Retry, Skip
 
 
@@ -35,6 +36,7 @@ async def test_a_wrong_signature_inside_handlers_is_refused(conn):
             listen(conn, handlers, on_error=Skip())
 
 
+@pytest.mark.server
 async def test_a_subclass_of_handlers_may_pass_more_arguments(conn, seen):
     class WithContext(Handlers):
         def __call__(self, event):
@@ -42,11 +44,12 @@ async def test_a_subclass_of_handlers_may_pass_more_arguments(conn, seen):
 
     handlers = WithContext()
     handlers.on("Placed")(lambda event, context: seen(event))
-    await conn.append("people", NewEvent("Placed"))
+    await conn.append(unique("people"), NewEvent("Placed"))
     await run_for(listen(conn, handlers))
     assert seen.checkpoints == [0]
 
 
+@pytest.mark.server
 async def test_an_async_callable_may_have_an_attribute_func(conn):
     class Adapter:
         def __init__(self, func):
@@ -60,7 +63,7 @@ async def test_an_async_callable_may_have_an_attribute_func(conn):
     def note(event):
         seen.append(event.number)
 
-    await conn.append("people", new_events(1))
+    await conn.append(unique("people"), new_events(1))
     await run_for(listen(conn, Adapter(note)))
     assert seen == [0]
 
@@ -82,19 +85,21 @@ async def test_a_plain_function_ends_a_fanout_listener(node, conn, seen, argumen
 
 @pytest.mark.parametrize("on_error", [None, Skip(), Retry(then=Park("parked"))])
 @pytest.mark.parametrize("handler", [plain, inside_handlers(plain)])
+@pytest.mark.server
 async def test_a_plain_function_ends_a_listener_whatever_on_error_says(conn, handler, on_error):
-    await conn.append("people", new_events(2))
+    await conn.append(unique("people"), new_events(2))
     listener = listen(conn, handler, on_error=on_error)
     with pytest.raises(InvalidArgument, match=r"<function plain .* returned int: write async def"):
         await run_for(listener)
     assert listener.status.place is None
 
 
+@pytest.mark.server
 async def test_a_wrong_signature_that_is_registered_late_ends_the_listener(conn):
     handlers = Handlers()
     listener = listen(conn, handlers, on_error=Skip())
     handlers.otherwise(needs_db)
-    await conn.append("people", new_events(2))
+    await conn.append(unique("people"), new_events(2))
     with pytest.raises(InvalidArgument, match=r"handle must take \(event\)"):
         await run_for(listener)
     assert listener.status.place is None

@@ -19,7 +19,7 @@ find_command = runpy.run_path(str(ROOT / ".ci/readme.py"))["find_command"]
 def test_every_supported_python_is_tested():
     assert f"python: {json.dumps(PYTHONS)}\n" in WORKFLOW
     # `nox -s newest` asks for the newest Python, and the long sessions for the oldest.
-    assert re.findall(r'python-version: "(.+)"', WORKFLOW) == [PYTHONS[0], PYTHONS[0], PYTHONS[-1]]
+    assert re.findall(r'python-version: "(.+)"', WORKFLOW) == [PYTHONS[0], PYTHONS[0], PYTHONS[-1], PYTHONS[0]]
 
 
 def test_pull_requests_get_all_checks_and_the_long_tests_run_weekly():

@@ -4,6 +4,7 @@ from contextlib import asynccontextmanager
 
 import trio
 
+from tests.support.server import is_real, unique
 from trio_extreme import STOP, Listener, MemoryCheckpoints
 
 
@@ -48,11 +49,11 @@ async def running(listener):
 
 
 async def run_for(listener, seconds=10):
-    with trio.move_on_after(seconds):
+    with trio.move_on_after(min(seconds, 10) if is_real() else seconds):
         await listener.run()
 
 
 def listen(conn, handle, stream="people", **options):
     """Return a listener, by default with checkpoints in memory."""
     options.setdefault("checkpoints", MemoryCheckpoints())
-    return Listener(conn, stream, handle, **options)
+    return Listener(conn, unique(stream), handle, **options)
