@@ -79,7 +79,7 @@ class _Appender:
         return f"leave out the first {first} of the input, which would be appended twice{expected}"
 
 
-@click.command(short_help="Append events.", epilog=_EPILOG)
+@click.command(epilog=_EPILOG)
 @stream_argument
 @click.argument("event_type", metavar="[TYPE", required=False)
 @click.argument("data", type=_parse_data, metavar="[DATA]]", required=False)

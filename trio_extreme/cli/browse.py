@@ -19,7 +19,7 @@ _EPILOG = """\
 """
 
 
-@click.command(short_help="Show what is in a server, in the browser.", epilog=_EPILOG)
+@click.command(epilog=_EPILOG)
 @click.option(
     "--port", type=click.IntRange(0, 65_535), default=0, help="The local port of the page; 0 takes a free one."
 )

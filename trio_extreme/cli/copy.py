@@ -53,7 +53,7 @@ def _parse_function(text: str) -> Any:
         raise click.BadParameter(f"it must be module:function, and {text!r} cannot be imported: {error}.") from None
 
 
-@click.command("copy", short_help="Copy everything to another server.", epilog=_EPILOG)
+@click.command("copy", epilog=_EPILOG)
 @click.argument("source", type=parse_url)
 @click.argument("target", type=parse_url)
 @click.option(

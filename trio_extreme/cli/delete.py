@@ -26,7 +26,7 @@ _WARNING = (
 _HARD_WARNING = "For ever: its events are gone, and nobody can ever use this name again."
 
 
-@click.command(short_help="Delete a stream.", epilog=_EPILOG)
+@click.command(epilog=_EPILOG)
 @stream_argument
 @click.option("--hard", is_flag=True, help="Delete for ever: the name can never be used again.")
 @expected_option(

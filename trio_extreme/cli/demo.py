@@ -38,7 +38,7 @@ came back).
 """
 
 
-@click.command(short_help="Append commits of a git repository, follow them, and check every byte.", epilog=_EPILOG)
+@click.command(epilog=_EPILOG)
 @click.argument("repo", default=".", type=click.Path(exists=True, file_okay=False))
 @click.option(
     "--count", type=click.IntRange(min=1), help=f"Take this many of the newest commits; default: {MAX_COMMITS:,}."

@@ -48,7 +48,7 @@ READY_STATES = ("master", "leader", "slave", "follower", "readonlyreplica")
 _PREFERENCES = {"write": "leader", "read": "follower", "replica": "readOnlyReplica", "any": "random"}
 
 
-@click.command(short_help="Find out why a connection fails.", epilog=_EPILOG)
+@click.command(epilog=_EPILOG)
 @click.option("--strict", is_flag=True, help="For monitoring: exit with 1 after a warning, or if it could not look.")
 @json_option
 @database_options

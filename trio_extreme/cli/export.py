@@ -43,7 +43,7 @@ def _check_streams(_context: click.Context, _parameter: click.Parameter, names: 
     return tuple(dict.fromkeys(names))
 
 
-@click.command("export", short_help="Print streams as lines that can be imported.", epilog=_EPILOG)
+@click.command("export", epilog=_EPILOG)
 @click.argument(
     "streams", type=parse_stream_or_log, nargs=-1, required=True, callback=_check_streams, metavar="STREAM...|'$all'"
 )

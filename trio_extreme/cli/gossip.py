@@ -27,7 +27,7 @@ _EPILOG = """\
 """
 
 
-@click.command(short_help="Show the nodes of a cluster.", epilog=_EPILOG)
+@click.command(epilog=_EPILOG)
 @json_option
 @url_argument
 async def gossip(target: Target) -> None:

@@ -28,7 +28,7 @@ from trio_extreme.cli.shared.options import (
     yes_option,
 )
 from trio_extreme.cli.shared.output import counted, notice, report_change, wants_json, write_result, write_text
-from trio_extreme.cli.shared.running import require_subcommand
+from trio_extreme.cli.shared.subcommands import require_subcommand
 from trio_extreme.cli.shared.target import Target, connect, connect_web
 from trio_extreme.cli.shared.url_option import WEB_EPILOG, admin_options, url_option
 from trio_extreme.client.connection import Connection

@@ -52,7 +52,7 @@ appended events, or null). With --restore there is one line, as for `copy`.
 """
 
 
-@click.command("import", short_help="Append exported events, each once.", epilog=_EPILOG)
+@click.command("import", epilog=_EPILOG)
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, allow_dash=True), required=False)
 @click.option("--stream", type=parse_stream, metavar="STREAM", help="Append all events to this stream.")
 @expected_option("Where each stream must be before the first event of the input. Only the input may follow there.")

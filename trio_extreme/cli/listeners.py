@@ -41,7 +41,7 @@ listener, result, entries.
 """
 
 
-@click.command(short_help="Show the listeners of all replicas, and their dead letters.", epilog=_EPILOG)
+@click.command(epilog=_EPILOG)
 @click.argument("action", type=click.Choice(["dead-letters", "retry", "discard"]), required=False, metavar="[ACTION")
 @click.argument("name", required=False, metavar="NAME")
 @click.argument("events", nargs=-1, metavar="[STREAM/NUMBER]...]")

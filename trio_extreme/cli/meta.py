@@ -15,7 +15,7 @@ from trio_extreme.cli.shared.input import open_input
 from trio_extreme.cli.shared.meta_options import Changes, change_options, describe
 from trio_extreme.cli.shared.options import expected_option, json_option, parse_stream_or_log
 from trio_extreme.cli.shared.output import notice, quote, write_result
-from trio_extreme.cli.shared.running import require_subcommand
+from trio_extreme.cli.shared.subcommands import require_subcommand
 from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import url_option
 from trio_extreme.errors import InvalidArgument, OutcomeUnknown, WrongExpectedVersion

@@ -39,7 +39,7 @@ def _parse_numbers(text: str) -> range:
     return range(int(match[1]), int(match[2]) + 1)
 
 
-@click.command(short_help="Show or replay what a listener has parked.", epilog=_EPILOG)
+@click.command(epilog=_EPILOG)
 @stream_argument
 @click.argument("action", type=click.Choice(["replay"]), required=False, metavar="[replay")
 @click.argument("numbers", type=_parse_numbers, nargs=-1, metavar="N...]")

@@ -17,7 +17,7 @@ _EPILOG = """\
 """
 
 
-@click.command(short_help="Measure how fast the server answers.", epilog=_EPILOG)
+@click.command(epilog=_EPILOG)
 @click.option("--count", type=click.IntRange(1), default=1, help="How often.")
 @click.option("--interval", type=click.FloatRange(0), default=1.0, help="Seconds between pings.")
 @json_option

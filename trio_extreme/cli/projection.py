@@ -61,7 +61,7 @@ _EMIT = "Allow the query to call emit and linkTo."
 _TRACK = "Note the emitted streams, so that `delete` can delete them. Needs --emit."
 
 
-@click.group("projection", short_help="Deploy, show, stop and start projections.")
+@click.group("projection")
 def projection() -> None:
     """Deploy the projections of a server, show them, stop, start and reset them."""
 

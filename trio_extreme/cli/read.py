@@ -15,7 +15,7 @@ from trio_extreme.cli.shared.url_option import url_option
 from trio_extreme.model.values import ALL
 
 
-@click.command(short_help="Print events.", epilog=JSON_KEYS + "\n" + FORMAT_KEYS)
+@click.command(epilog=JSON_KEYS + "\n" + FORMAT_KEYS)
 @stream_or_log_argument
 @from_option()
 @click.option("--count", type=click.IntRange(min=1), help="Print at most this many events.")

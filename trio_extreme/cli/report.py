@@ -46,7 +46,7 @@ class _Row:
     deleted: str | None = None
 
 
-@click.command("report", short_help="List all streams with their size.", epilog=_EPILOG)
+@click.command("report", epilog=_EPILOG)
 @click.option(
     "--sort",
     type=click.Choice(["name", "events", "size", "written"]),

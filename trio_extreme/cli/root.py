@@ -8,36 +8,73 @@ from importlib import import_module
 from keyword import iskeyword
 
 import click
+from click.shell_completion import CompletionItem
 
 from trio_extreme import __version__
-from trio_extreme.cli.shared.errors import FAILED
+from trio_extreme.cli.shared.errors import FAILED, INTERRUPTED
 from trio_extreme.cli.shared.log import set_up_log
 from trio_extreme.cli.shared.output import notice
-from trio_extreme.cli.shared.running import INTERRUPTED, require_subcommand
+from trio_extreme.cli.shared.subcommands import require_subcommand
 
 NAME = "trio-extreme"
-_NAMES = (
-    *("append", "browse", "completion", "copy", "delete", "demo", "doctor", "export", "gossip", "group", "import"),
-    *("listeners", "meta", "parked", "ping", "projection", "read", "report", "scavenge", "serve", "translate"),
-    *("user", "verify", "watch"),
-)
+_SUMMARIES = {
+    "append": "Append events.",
+    "browse": "Show the contents of a server in the browser.",
+    "completion": "Print the completion script for a shell.",
+    "copy": "Copy everything to another server.",
+    "delete": "Delete a stream.",
+    "demo": "Append the commits of a git repository, and verify them.",
+    "doctor": "Find out why a connection fails.",
+    "export": "Print streams as lines that can be imported.",
+    "gossip": "Show the nodes of a cluster.",
+    "group": "Manage persistent subscriptions.",
+    "import": "Append exported events, without duplicates.",
+    "listeners": "Show the listeners of all replicas, and their dead letters.",
+    "meta": "Show or change the metadata of a stream.",
+    "parked": "Show or replay what a listener has parked.",
+    "ping": "Measure how fast the server responds.",
+    "projection": "Deploy, show, stop and start projections.",
+    "read": "Print events.",
+    "report": "List all streams with their size.",
+    "scavenge": "Permanently remove deleted and expired events.",
+    "serve": "Run a node for development and tests.",
+    "translate": "Translate checkpoints after a copy or a restore.",
+    "user": "Manage users.",
+    "verify": "Check that a backup is complete.",
+    "watch": "Print new events as they are written.",
+}
+"""The commands, each with its line in the help."""
 
 
 class _Commands(Mapping[str, click.Command]):
     """All commands, each imported when it is needed: importing all of them takes longer than most of them run."""
 
     def __getitem__(self, name: str) -> click.Command:
-        if name not in _NAMES:
+        if name not in _SUMMARIES:
             raise KeyError(name)
         module = f"{name}_" if iskeyword(name) else name
         command: click.Command = getattr(import_module(f"trio_extreme.cli.{module}"), module)
         return command
 
     def __iter__(self) -> Iterator[str]:
-        return iter(_NAMES)
+        return iter(_SUMMARIES)
 
     def __len__(self) -> int:
-        return len(_NAMES)
+        return len(_SUMMARIES)
+
+
+class _Root(click.Group):
+    """Lists the commands without importing them. click would import each one for its summary."""
+
+    def format_commands(self, _context: click.Context, formatter: click.HelpFormatter) -> None:
+        # Several commands need it, so the list must not suggest that the installation is complete.
+        import_module("rich")
+        with formatter.section("Commands"):
+            formatter.write_dl(list(_SUMMARIES.items()))
+
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
+        names = [CompletionItem(name, help=text) for name, text in _SUMMARIES.items() if name.startswith(incomplete)]
+        return names + click.Command.shell_complete(self, ctx, incomplete)
 
 
 _EPILOG = """\
@@ -52,6 +89,7 @@ NO_COLOR               turns colours off
 
 
 @click.group(
+    cls=_Root,
     commands=_Commands(),
     context_settings={"help_option_names": ["--help", "-h"], "max_content_width": 100, "show_default": True},
     epilog=_EPILOG,

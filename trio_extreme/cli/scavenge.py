@@ -52,7 +52,7 @@ can be negative).
 """
 
 
-@click.command(short_help="Permanently remove deleted and expired events.", epilog=_EPILOG)
+@click.command(epilog=_EPILOG)
 @json_option
 @url_option
 async def scavenge(target: Target) -> None:

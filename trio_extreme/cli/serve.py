@@ -62,7 +62,7 @@ def _parse_user(text: str) -> tuple[str, User]:
         raise click.BadParameter(f"{error}.") from None
 
 
-@click.command(short_help="Run a node for development and tests.", epilog=_EPILOG)
+@click.command(epilog=_EPILOG)
 @click.option("--port", type=click.IntRange(0, 65_535), default=PORT, help="The TCP port; 0 takes a free one.")
 @click.option(
     "--http-port",

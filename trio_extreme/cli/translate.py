@@ -49,7 +49,7 @@ def _parse_source(text: str) -> Settings | Path:
     return parse_url(text) if "://" in text or "=" in text else Path(text)
 
 
-@click.command("translate", short_help="Translate checkpoints after a copy or a restore.", epilog=_EPILOG)
+@click.command("translate", epilog=_EPILOG)
 @click.argument("source", type=_parse_source)
 @click.argument("target", type=parse_url)
 @click.argument("given", nargs=-1, required=True, metavar="CHECKPOINT...|NAME...")

@@ -73,7 +73,7 @@ _groups_option = click.option(
 )
 
 
-@click.group("user", short_help="Manage users.")
+@click.group("user")
 def user() -> None:
     """Create, change and delete the users of a server, as a member of $admins."""
 

@@ -22,7 +22,7 @@ time of its newest event, or null).
 _HINT = "a new backup with `trio-extreme export '$all'`"
 
 
-@click.command("verify", short_help="Check that a backup is complete.", epilog=_EPILOG)
+@click.command("verify", epilog=_EPILOG)
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, allow_dash=True), required=False)
 @json_option
 def verify(*, file: str | None) -> int:

@@ -35,7 +35,7 @@ _NOTICES: dict[type, str] = {
 }
 
 
-@click.command(short_help="Print new events as they are written.", epilog=JSON_KEYS + "\n" + FORMAT_KEYS)
+@click.command(epilog=JSON_KEYS + "\n" + FORMAT_KEYS)
 @stream_or_log_argument
 @from_option(default="end")
 @click.option("--count", type=click.IntRange(min=1), help="End after this many events.")

@@ -5,6 +5,7 @@ USAGE = 2
 NO_CONNECTION = 3
 NOT_ALLOWED = 4
 WRONG_VERSION = 5
+INTERRUPTED = 130
 
 
 class CommandFailed(Exception):

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 import click
 import trio
 
-from trio_extreme.cli.shared.errors import USAGE
+from trio_extreme.cli.shared.errors import INTERRUPTED
 from trio_extreme.cli.shared.explaining import explain
 from trio_extreme.cli.shared.output import notice
 from trio_extreme.cli.shared.target import Target
@@ -18,7 +18,6 @@ from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.waits import collect_waits
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
-INTERRUPTED = 128 + signal.SIGINT
 
 
 def run(command: Callable[[], Awaitable[None]], target: Target | None = None) -> int:
@@ -59,11 +58,3 @@ def run(command: Callable[[], Awaitable[None]], target: Target | None = None) ->
             notice(f"Error: {' '.join(sentence.splitlines())}", *([f"Try: {hint}"] if hint else []))
             return code
     return 128 + received[0] if received else 0
-
-
-def require_subcommand() -> None:
-    """Treat a group of commands without one of them as a usage error, which click 8.1 does not."""
-    context = click.get_current_context()
-    if context.invoked_subcommand is None:
-        click.echo(context.get_help(), err=True)
-        context.exit(USAGE)
