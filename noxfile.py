@@ -100,7 +100,7 @@ def former_tests(session: nox.Session) -> None:
     """The last release's tests of the public interface. It needs git's history, PostgreSQL and the proxies."""
     session.install("-e", ".[test]", "-r", FRAMEWORKS)
     session.run(".ci/install-traefik", external=True)
-    session.run("python", "-m", "tests.released.former_tests", "-n", "2", *session.posargs)
+    session.run("python", "-m", "tests.released.former_tests", *session.posargs, "-n", "2")
 
 
 @nox.session(python=LOWEST_PYTHON)

@@ -1,14 +1,16 @@
 """Runs the last release's tests of the public interface against today's package: `nox -s former-tests`.
 
 public.py selects them, and the long ones are not run. A test may fail only if it expects a wrong result that has been
-corrected. Any other failure is a break: change the library. Arguments go to pytest.
+corrected. Any other failure is a break: change the library. Arguments go to pytest. To run the tests of an earlier
+release, pass its commit as the first argument.
 
-differences/COMMIT.toml has two kinds of entries:
+differences/COMMIT.toml has three kinds of entries:
 
 - A `correction` lists `tests` that must fail, and quotes the words of the `changelog` that name the reason. A test
   without parameters stands for all of its cases.
 - An `adaptation` replaces `old` by `new` in a `file`, where a helper or an import names an internal place that has
   changed. It never changes a selected test.
+- A `wording` does the same where a test quotes a message that has been reworded. The test must then pass.
 """
 
 import json
@@ -35,7 +37,8 @@ def last_release():
 
 def differences(commit):
     path = DIFFERENCES / f"{commit}.toml"
-    return {"correction": [], "adaptation": []} | (tomllib.loads(path.read_text("utf-8")) if path.exists() else {})
+    listed = tomllib.loads(path.read_text("utf-8")) if path.exists() else {}
+    return {"correction": [], "adaptation": [], "wording": []} | listed
 
 
 def adapt(path, old, new):
@@ -55,7 +58,7 @@ def run(folder, selected, corrected, arguments):
 
 
 def main(arguments):
-    commit = last_release()
+    commit = arguments.pop(0) if arguments and arguments[0] in COMMITS else last_release()
     record = json.loads((ROOT / f"tests/interface/released/{commit}.json").read_text())
     listed = differences(commit)
     corrected = {test: entry["changelog"] for entry in listed["correction"] for test in entry["tests"]}
@@ -66,7 +69,7 @@ def main(arguments):
         (folder / "build").symlink_to(ROOT / "build")
         selected = public_tests(folder, record)
         print(f"{len(selected)} test functions of {commit} use only the public interface.", flush=True)
-        for entry in listed["adaptation"]:
+        for entry in listed["adaptation"] + listed["wording"]:
             adapt(folder / entry["file"], entry["old"], entry["new"])
         return run(folder, selected, corrected, arguments)
 
