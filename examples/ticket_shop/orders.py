@@ -23,7 +23,7 @@ steps, rows = Handlers(types), Handlers(types)
 
 @steps.on(domain.Reserved)
 async def charge(event: TypedEvent[domain.Reserved]) -> None:
-    """Ask the bank, and store what follows from a payment."""
+    """Charge the customer, and confirm the order if the payment succeeds."""
     if await bank.charge(idempotency_key=f"{event.body.seat}/{event.body.order}"):
         await seats.decide(event.stream, partial(domain.confirm, event.body), cause=event, purpose="confirm")
 
@@ -48,7 +48,7 @@ def query(sql: str, *parameters: object) -> list[Any]:
 
 
 async def expire_holds() -> None:
-    """Send a command for each deadline that has passed, until the table shows its effect."""
+    """Expire each reservation whose deadline has passed. Check again every second."""
     while True:
         for seat, order in await asyncio.to_thread(query, "SELECT seat, id FROM orders WHERE until < ?", time.time()):
             try:
@@ -64,7 +64,7 @@ workflow = listen(steps, checkpoints=FileCheckpoints("steps.json"), concurrency=
 
 
 async def run(serve: Callable[[], Awaitable[object]]) -> None:
-    """Run the listeners and the loop beside `serve`, until that returns or one of them fails."""
+    """Run `serve`, the listeners and `expire_holds`. Stop when `serve` returns or anything fails."""
     async with conn, aio.run_listeners(workflow, table), asyncio.TaskGroup() as tasks:
         await table.reached(await conn.head())
         expiring = tasks.create_task(expire_holds())
