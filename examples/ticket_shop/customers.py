@@ -14,7 +14,7 @@ from .orders import conn, steps, types
 
 SECRET = os.environ["SHOP_SECRET"].encode()
 
-# For customers, addresses and encryption keys. It has no cache, which would keep erased keys in memory.
+# For customers, addresses and encryption keys. Do not add a cache here: it would keep deleted keys in memory.
 people = aio.Aggregates(conn, types, initial=lambda: None, evolve=domain.evolve)
 
 
