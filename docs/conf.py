@@ -63,12 +63,12 @@ def link_to_sources(_app: Sphinx, page: str, source: list[str]) -> None:
 
 
 def show_sources(_app: Sphinx) -> Iterator[tuple[str, dict[str, str], str]]:
-    """Make a page for each linked file, and one with all Python files for each linked folder."""
+    """Make a page for each linked file, and one with all Python and SQL files for each linked folder."""
     links = [(page, link) for page in DOCS.rglob("*.md") for link in LINK.finditer(page.read_text("utf-8"))]
     for target in sorted({target for page, link in links if (target := target_outside(page, link))}):
         path = ROOT / target
         body = [f"<h1>{escape(target)}</h1>"]
-        for file in sorted(path.rglob("*.py")) if path.is_dir() else [path]:
+        for file in sorted([*path.rglob("*.py"), *path.rglob("*.sql")]) if path.is_dir() else [path]:
             if text := file.read_text("utf-8"):
                 body += [f"<h2>{escape(file.relative_to(path).as_posix())}</h2>"] if path.is_dir() else []
                 body += [highlight(text, get_lexer_for_filename(file.name), HtmlFormatter())]
