@@ -31,9 +31,11 @@ def is_real():
     return bool(_prefix)
 
 
+@contextmanager
 def promptly(seconds=0.01):
     """Fail if the block waits for a timer. A real server needs time for its work, so it gets more."""
-    return trio.fail_after(10 if is_real() else seconds)
+    with trio.fail_after(10 if is_real() else seconds):
+        yield
 
 
 async def run_with_timeout(test):
