@@ -66,7 +66,7 @@ class _Commands(Mapping[str, click.Command]):
 class _Root(click.Group):
     """Lists the commands without importing them. click would import each one for its summary."""
 
-    def format_commands(self, _context: click.Context, formatter: click.HelpFormatter) -> None:
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002 - click's name
         # Several commands need it, so the list must not suggest that the installation is complete.
         import_module("rich")
         with formatter.section("Commands"):

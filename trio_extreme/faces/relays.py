@@ -84,7 +84,7 @@ class Relay:
             await call.checkpoint()
         result = await call.result_of(self.function, self._invoke((*args, connection.open_db())), self.argument)
         if result is not STOP and (hook := await connection.close_db()) is not None:
-            transaction.hooks.append(partial(run_in, context, hook))
+            transaction.hooks.append(partial(run_in, context, hook))  # pyright: ignore[reportArgumentType]
         return result
 
     def _invoke(self, args: tuple[Any, ...]) -> Any:

@@ -151,7 +151,7 @@ class FrameworkTransaction(Access):
         finally:
             self.is_visited = False
 
-    async def _after_commit(self) -> None:
+    async def _after_commit(self) -> None:  # pyright: ignore[reportIncompatibleVariableOverride]
         if self.hooks:
             # The events are committed, so nothing would ever run these again.
             with trio.CancelScope(shield=True):

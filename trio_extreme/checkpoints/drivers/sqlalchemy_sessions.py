@@ -13,9 +13,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from operator import attrgetter
-from typing import Any, NoReturn
+from typing import Any, NoReturn, cast
 
-import sqlalchemy
+import sqlalchemy.exc
 from sqlalchemy import orm
 
 from trio_extreme.errors import InvalidArgument
@@ -30,7 +30,7 @@ class Sessions:
 
     def __init__(self, source: Any) -> None:
         is_maker = callable(source) and hasattr(source, "kw")
-        options = source.kw if is_maker else {"bind": source}
+        options: dict[str, Any] = cast("Any", source).kw if is_maker else {"bind": source}
         binds = set((options.get("binds") or {}).values())
         #: An `Engine` or an `AsyncEngine`.
         self.engine: Any = options.get("bind") or (next(iter(binds)) if len(binds) == 1 else None)
