@@ -4,11 +4,7 @@ import importlib as _importlib
 import typing as _typing
 
 from trio_extreme import former_pickles as _former_pickles
-from trio_extreme.admin.details import ProjectionDetails, UserDetails
-from trio_extreme.aggregates.commands import Aggregates, Decision
-from trio_extreme.aggregates.event_types import EventTypes
 from trio_extreme.checkpoints.base import Checkpoints, MemoryCheckpoints
-from trio_extreme.checkpoints.postgres import PostgresCheckpoints, PostgresTransaction
 from trio_extreme.client.connection import Connection, open_connection
 from trio_extreme.client.transaction import Transaction
 from trio_extreme.engine.changes import ChangeIterator
@@ -59,15 +55,6 @@ from trio_extreme.errors import (
     UserNotFound,
     WrongExpectedVersion,
 )
-from trio_extreme.listeners.dead_letters.entries import DeadLetterEntry
-from trio_extreme.listeners.fanout import FanoutListener
-from trio_extreme.listeners.group import GroupListener
-from trio_extreme.listeners.handlers import STOP, Handler, Handlers
-from trio_extreme.listeners.listener import Listener
-from trio_extreme.listeners.on_error import DeadLetter, OnError, Park, Retry, Skip, Stop
-from trio_extreme.listeners.service.running import RunningListeners, run_listeners
-from trio_extreme.listeners.status import ListenerState, ListenerStatus, PartitionStatus
-from trio_extreme.listeners.typed import TypedEvent
 from trio_extreme.model.appends import NewAppend
 from trio_extreme.model.events import Event, Events, LogEvent, NewEvent, PersistentEvent, PushedEvent, RecordedEvent
 from trio_extreme.model.filters import Filter
@@ -123,21 +110,48 @@ from trio_extreme.reading.subscription import Subscription, WithNotices
 
 if _typing.TYPE_CHECKING:
     from trio_extreme.admin.admin import Admin, open_admin
+    from trio_extreme.admin.details import ProjectionDetails, UserDetails
+    from trio_extreme.aggregates.commands import Aggregates, Decision
+    from trio_extreme.aggregates.event_types import EventTypes
     from trio_extreme.checkpoints.file import FileCheckpoints
+    from trio_extreme.checkpoints.postgres import PostgresCheckpoints, PostgresTransaction
     from trio_extreme.checkpoints.sqlite import SqliteCheckpoints, SqliteTransaction
     from trio_extreme.copying import Copier, CopyStatus, Difference, find_differences, open_copier
+    from trio_extreme.listeners.dead_letters.entries import DeadLetterEntry
+    from trio_extreme.listeners.fanout import FanoutListener
+    from trio_extreme.listeners.group import GroupListener
+    from trio_extreme.listeners.handlers import STOP, Handler, Handlers
+    from trio_extreme.listeners.listener import Listener
+    from trio_extreme.listeners.on_error import DeadLetter, OnError, Park, Retry, Skip, Stop
+    from trio_extreme.listeners.service.running import RunningListeners, run_listeners
+    from trio_extreme.listeners.status import ListenerState, ListenerStatus, PartitionStatus
+    from trio_extreme.listeners.typed import TypedEvent
 else:
-    # Many programs use none of these, and need not spend time and memory on loading them and sqlite3.
-    _LOADED_LATER = {
-        **dict.fromkeys(("Admin", "open_admin"), "admin.admin"),
-        "FileCheckpoints": "checkpoints.file",
-        **dict.fromkeys(("SqliteCheckpoints", "SqliteTransaction"), "checkpoints.sqlite"),
-        **dict.fromkeys(("Copier", "CopyStatus", "Difference", "find_differences", "open_copier"), "copying"),
+    # Many programs use only some of these, and together they would add a third to the time of the import.
+    _EXPORTS = {
+        "admin.admin": ("Admin", "open_admin"),
+        "admin.details": ("ProjectionDetails", "UserDetails"),
+        "aggregates.commands": ("Aggregates", "Decision"),
+        "aggregates.event_types": ("EventTypes",),
+        "checkpoints.file": ("FileCheckpoints",),
+        "checkpoints.postgres": ("PostgresCheckpoints", "PostgresTransaction"),
+        "checkpoints.sqlite": ("SqliteCheckpoints", "SqliteTransaction"),
+        "copying": ("Copier", "CopyStatus", "Difference", "find_differences", "open_copier"),
+        "listeners.dead_letters.entries": ("DeadLetterEntry",),
+        "listeners.fanout": ("FanoutListener",),
+        "listeners.group": ("GroupListener",),
+        "listeners.handlers": ("STOP", "Handler", "Handlers"),
+        "listeners.listener": ("Listener",),
+        "listeners.on_error": ("DeadLetter", "OnError", "Park", "Retry", "Skip", "Stop"),
+        "listeners.service.running": ("RunningListeners", "run_listeners"),
+        "listeners.status": ("ListenerState", "ListenerStatus", "PartitionStatus"),
+        "listeners.typed": ("TypedEvent",),
     }
+    _LOADED_LATER = {name: module for module, names in _EXPORTS.items() for name in names}
 
     def __getattr__(name: str) -> object:
-        if name == "copying":
-            return _importlib.import_module("trio_extreme.copying")
+        if name in ("admin", "aggregates", "copying", "listeners"):
+            return _importlib.import_module(f"trio_extreme.{name}")
         if name not in _LOADED_LATER:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         return getattr(_importlib.import_module(f"trio_extreme.{_LOADED_LATER[name]}"), name)

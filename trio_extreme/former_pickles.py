@@ -2,6 +2,8 @@
 
 A pickle names each class by the module that it had then, and sets the attributes that it had then. So the former
 modules are entered in `sys.modules`, and objects whose private attributes have changed are made again.
+
+Listeners, stores and commands are not loaded with the package, so their modules call `upgraded` and `enter` themselves.
 """
 
 from __future__ import annotations
@@ -12,15 +14,13 @@ from dataclasses import fields
 from functools import partial
 from importlib import import_module
 from types import ModuleType
-from typing import Any
+from typing import Any, TypeVar
 
-from trio_extreme.aggregates.commands import Decision
-from trio_extreme.checkpoints.sql.driver_store import DriverStore
 from trio_extreme.errors import Unsupported
-from trio_extreme.listeners.handlers import Handlers, ignore
-from trio_extreme.listeners.status import ListenerStatus
 from trio_extreme.model.values import Position
 from trio_extreme.reading.persistent_buffer import GroupConnection
+
+_Class = TypeVar("_Class", bound=type)
 
 _MOVED = {
     # 0.1.0, before the package had folders.
@@ -62,6 +62,9 @@ _MOVED = {
 }
 """Each former module, with those that have its names today."""
 
+_STILL_THERE = ("admin", "listeners.handlers", "listeners.progress")
+"""These former modules still exist, with other contents. Each calls `enter` when it is imported."""
+
 
 class _Remains:
     """The attributes of an object of an internal class that is gone."""
@@ -80,27 +83,35 @@ class _Remains:
 _GONE: dict[str, object] = {
     **dict.fromkeys(("Database", "FileLock", "Lease", "Node", "Nodes", "Routes", "Sender"), _Remains),
     **dict.fromkeys(("Memory", "Settlements", "Table", "UnsentAcks"), _Remains),
-    "_ignore": ignore,
-    "_pass_over": ignore,
 }
 """What stands for the internal names in these pickles."""
 
-_GROWN: list[Any] = [Decision, ListenerStatus, Position]
-"""Dataclasses with slots that have gained fields, which must come last and have a default."""
-
 
 def install() -> None:
-    """Enter the former modules, and teach the classes their former attributes."""
-    for former, homes in _MOVED.items():
+    """Enter the former modules, and teach the classes that are always loaded their former attributes."""
+    for former in _MOVED.keys() - _STILL_THERE:
         name = f"trio_extreme.{former}"
-        module = sys.modules.setdefault(name, ModuleType(name))
-        vars(module)["__getattr__"] = partial(_find, name, homes)
-    for cls, upgrade in _UPGRADES.items():
-        cls.__setstate__ = _setter(upgrade)
-    for cls in _GROWN:
-        cls.__setstate__ = _set_fields
+        sys.modules.setdefault(name, ModuleType(name))
+        enter(name)
+    upgraded(Position)
     Unsupported.needs_grpc = False  # pyright: ignore[reportAttributeAccessIssue]
     GroupConnection.is_of_log = False  # pyright: ignore[reportAttributeAccessIssue]
+
+
+def enter(name: str) -> None:
+    """Let a module supply the names that it had in earlier releases."""
+    vars(sys.modules[name])["__getattr__"] = partial(_find, name, _MOVED[name.removeprefix("trio_extreme.")])
+
+
+def upgraded(cls: _Class) -> _Class:
+    """Let a class load its former pickles. A dataclass with slots must have its new fields last, with defaults."""
+    target: Any = cls
+    if cls.__name__ in _UPGRADES:
+        upgrade, method = _UPGRADES[cls.__name__]
+        target.__setstate__ = _setter(partial(upgrade, getattr(cls, method)))
+    else:
+        target.__setstate__ = _set_fields
+    return cls
 
 
 def _find(former: str, homes: list[str], name: str) -> object:
@@ -111,6 +122,8 @@ def _find(former: str, homes: list[str], name: str) -> object:
                 if name in _UPGRADES_OF_MOVED:
                     names[name].__setstate__ = _setter(_UPGRADES_OF_MOVED[name])
                 return names[name]
+        if name in ("_ignore", "_pass_over"):
+            return import_module("trio_extreme.listeners.handlers").ignore
         if name in _GONE:
             return _GONE[name]
     raise AttributeError(f"module {former!r} has no attribute {name!r}")
@@ -146,7 +159,7 @@ def _upgrade_sqlite(store: Any, state: dict[str, Any]) -> None:
         store.__init__(state["_path"], setup=state["_setup"], run_sync=state["_run_sync"])
 
 
-def _upgrade_driver_store(store: Any, state: dict[str, Any], set_state: Any = DriverStore.__setstate__) -> None:
+def _upgrade_driver_store(set_state: Any, store: Any, state: dict[str, Any]) -> None:
     if "_database" in state:
         database = state["_database"].state
         address = database.get("alias") or database.get("_get_dsn")
@@ -158,20 +171,21 @@ def _upgrade_driver_store(store: Any, state: dict[str, Any], set_state: Any = Dr
     set_state(store, state)
 
 
-def _upgrade_handlers(handlers: Handlers, state: dict[str, Any]) -> None:
+def _upgrade_handlers(init: Any, handlers: Any, state: dict[str, Any]) -> None:
     def with_class(entry: object) -> object:
         return entry if isinstance(entry, tuple) else (entry, None)
 
     if "_types" not in state:
         by_type = {name: with_class(entry) for name, entry in state["_by_type"].items()}
-        Handlers.__init__(handlers)
+        init(handlers)
         vars(handlers).update(_by_type=by_type, _otherwise=with_class(state["_otherwise"]))
 
 
-_UPGRADES: dict[Any, Callable[[Any, dict[str, Any]], None]] = {
-    Handlers: _upgrade_handlers,
-    DriverStore: _upgrade_driver_store,
+_UPGRADES: dict[str, tuple[Callable[[Any, Any, dict[str, Any]], None], str]] = {
+    "Handlers": (_upgrade_handlers, "__init__"),
+    "DriverStore": (_upgrade_driver_store, "__setstate__"),
 }
+"""For each class that uses `upgraded`: its upgrade, and the method of the class that the upgrade receives."""
 
 _UPGRADES_OF_MOVED = {"Admin": _upgrade_admin, "FileCheckpoints": _upgrade_file, "SqliteCheckpoints": _upgrade_sqlite}
-"""These classes are not loaded with the package. Only pickles that name a former module need their upgrade."""
+"""Only pickles that name a former module need the upgrade of these classes."""

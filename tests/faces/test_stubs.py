@@ -70,11 +70,11 @@ def test_the_stub_has_the_names_and_signatures_of_the_face(name):
 
 @pytest.mark.parametrize("name", FACES)
 def test_each_exported_class_that_must_be_awaited_has_a_face(name):
-    """Stores stay as they are, because only listeners call them."""
-    classes = [each for each in map(vars(trio_extreme).get, trio_extreme.__all__) if inspect.isclass(each)]
+    """Stores stay as they are, because only listeners call them. Migrations need Trio or the command line."""
+    classes = [each for each in (getattr(trio_extreme, each) for each in trio_extreme.__all__) if inspect.isclass(each)]
     awaited = {each for each in classes if inspect.getmembers(each, inspect.iscoroutinefunction)}
     missing = {each.__name__ for each in awaited if not issubclass(each, trio_extreme.Checkpoints)}
-    assert missing - set(import_module(f"trio_extreme.{name}").__all__) == set()
+    assert missing - set(import_module(f"trio_extreme.{name}").__all__) == {"Copier"}
 
 
 @pytest.mark.slow

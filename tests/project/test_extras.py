@@ -40,6 +40,14 @@ def test_the_code_for_copies_is_loaded_when_it_is_used():
     assert ran.stdout.split() == ["False", "True", "True", "False"]
 
 
+def test_listeners_commands_and_sql_are_loaded_when_they_are_used():
+    program = "import sys, trio_extreme as te; print(*sys.modules); print(te.listeners.__name__, te.Retry.__name__)"
+    ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    loaded, used = ran.stdout.splitlines()
+    assert [part for part in ("listeners.listener", "aggregates", "checkpoints.sql.") if f".{part}" in loaded] == []
+    assert used == "trio_extreme.listeners Retry"
+
+
 def test_admin_and_the_stores_in_files_are_loaded_when_they_are_used():
     program = (
         "import sys, trio_extreme; print(*sorted({'sqlite3', 'trio_extreme.admin.admin'} & sys.modules.keys())); "

@@ -23,11 +23,11 @@ LEVELS = [
     ["engine"],
     ["tcp", "grpc"],
     ["reading"],
-    ["client"],
+    ["client", "former_pickles"],
     ["admin", "aggregates", "checkpoints"],
     ["listeners"],
     ["browsing", "copying", "faces"],
-    ["aio", "blocking", "former_pickles"],
+    ["aio", "blocking"],
     ["telemetry"],
     # The public names.
     [""],

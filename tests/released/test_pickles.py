@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from tests.released.pickles import PICKLES, build, content, options, public_classes
-from tests.released.programs import COMMITS
+from tests.released.programs import COMMITS, ROOT
 from trio_extreme import END, STOP, Admin, Event, Handlers, PostgresCheckpoints
 from trio_extreme.testing import recorded
 
@@ -94,6 +94,18 @@ def test_a_program_that_has_imported_nothing_loads_them():
         subprocess.run([sys.executable, "-c", program], input=data, capture_output=True, check=True).stdout.strip()
         == b"Position"
     )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "name", ["Decision", "Handlers", "ListenerStatus", "PostgresCheckpoints", "Retry", "UserDetails"]
+)
+def test_a_class_that_is_not_loaded_with_the_package_loads_its_oldest_pickle(name):
+    program = "import pickle, sys; sys.stdout.buffer.write(pickle.dumps(pickle.loads(sys.stdin.buffer.read())))"
+    oldest = next(commit for commit in ("fffb429", "74bb5c2", "37aee61") if name in stored_by(commit))
+    data = base64.b64decode(stored_by(oldest)[name]["pickle"])
+    ran = subprocess.run([sys.executable, "-c", program], input=data, cwd=ROOT, capture_output=True, check=True)
+    assert ran.stdout == pickle.dumps(load(oldest, name))
 
 
 def test_the_pickle_of_a_store_names_no_internal_class():

@@ -14,6 +14,7 @@ import trio
 from trio_extreme.aggregates.event_types import EventTypes, overrides_decode
 from trio_extreme.checkpoints.drivers.framework import FrameworkTransaction
 from trio_extreme.errors import InvalidArgument, UnknownEventType, refuse
+from trio_extreme.former_pickles import enter, upgraded
 from trio_extreme.listeners.typed import with_body
 from trio_extreme.model.events import Event
 from trio_extreme.model.typed.bodies import converter
@@ -44,6 +45,7 @@ class UnusableHandler(InvalidArgument):
     """A handler would fail for every event. It ends a listener whatever `on_error` says."""
 
 
+@upgraded
 class Handlers:
     """A handler that calls a function for each event type: `@handlers.on("PersonCreated")`.
 
@@ -305,3 +307,6 @@ async def call_handler(handle: Callable[..., Awaitable[object]], *args: object, 
 
 async def ignore(*_: object) -> None:  # noqa: ASYNC910 - the listener lets other tasks run
     """Handle an event by doing nothing."""
+
+
+enter(__name__)

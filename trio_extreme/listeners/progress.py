@@ -10,6 +10,7 @@ import trio
 
 from trio_extreme.checkpoints.base import Checkpoints
 from trio_extreme.checkpoints.texts import BEFORE_FIRST, filter_mark, from_text, split_mark, to_text
+from trio_extreme.former_pickles import enter
 from trio_extreme.listeners.partitions.layouts import refuse_partitions
 from trio_extreme.listeners.reaching import Waiters
 from trio_extreme.listeners.stalls import HANDLER, Waits
@@ -200,3 +201,6 @@ def is_before(handled: int | Position | None, checkpoint: int | Position) -> boo
     """Return whether a listener that has handled this much has yet to reach a checkpoint."""
     # Both are event numbers, or both are positions. Appending nothing to a new stream returns BEFORE_FIRST.
     return checkpoint != BEFORE_FIRST and (handled is None or handled < checkpoint)
+
+
+enter(__name__)

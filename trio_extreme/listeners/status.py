@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import trio
 
+from trio_extreme.former_pickles import upgraded
 from trio_extreme.model.events import Event
 from trio_extreme.model.values import Position
 
@@ -53,6 +54,7 @@ class PartitionStatus:
     last_error: Exception | None
 
 
+@upgraded
 @dataclass(frozen=True, slots=True)
 class ListenerStatus:
     """A snapshot of a listener's state, progress and lag.

@@ -19,6 +19,7 @@ from trio_extreme.checkpoints.sql.postgres.tables import Memory
 from trio_extreme.checkpoints.sql.session import Db, Session
 from trio_extreme.checkpoints.sql.store import SqlCheckpoints
 from trio_extreme.errors import CheckpointError, refuse
+from trio_extreme.former_pickles import upgraded
 from trio_extreme.model.extras import is_installed
 from trio_extreme.model.values import check_integer, utf8_size
 
@@ -37,6 +38,7 @@ def _is_schema_name(schema: object) -> bool:
     return isinstance(schema, str) and 0 < utf8_size("schema", schema) <= _MAX_SCHEMA_SIZE and "\0" not in schema
 
 
+@upgraded
 class DriverStore(SqlCheckpoints[Db]):
     """A store whose listeners each have a session, with an advisory lock for their name if it is in PostgreSQL."""
 
