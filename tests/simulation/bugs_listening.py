@@ -70,7 +70,7 @@ def retries_count_as_progress():
 
 def lost_database_not_logged():
     """The listener tries again and again in silence."""
-    return patch.object(Outage, "note", lambda self, error: None)
+    return patch.object(Outage, "note", lambda self, error, **_: None)
 
 
 def only_a_few_events_taken_ahead():
