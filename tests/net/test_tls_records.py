@@ -61,4 +61,5 @@ async def test_data_before_a_bad_record_is_delivered_first_and_the_error_is_rais
     assert len(await client.receive_some(READ_SIZE)) == 1000
     with pytest.raises(trio.BrokenResourceError) as broken:
         await client.receive_some(READ_SIZE)
-    assert "BAD_RECORD_MAC" in broken.value.__cause__.reason
+    # Newer releases of OpenSSL give the more general reason.
+    assert broken.value.__cause__.reason.endswith(("BAD_RECORD_MAC", "RECORD_LAYER_FAILURE"))
