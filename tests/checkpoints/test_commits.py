@@ -4,6 +4,7 @@ import logging
 import smtplib
 import threading
 from functools import partial
+from math import inf
 
 import pytest
 import sqlalchemy
@@ -74,7 +75,9 @@ def test_a_constraint_that_a_rebuild_violates_changes_nothing(driver, start, sho
 
 @pytest.mark.parametrize("kind", ["sqlite", "postgres", "of the guide"])
 @pytest.mark.parametrize("gets_lists", [False, True])
-async def test_the_stores_for_trio_do_the_same(conn, dsn, path, kind, gets_lists):
+async def test_the_stores_for_trio_do_the_same(conn, dsn, path, autojump_clock, kind, gets_lists):  # noqa: PLR0917 - fixtures
+    # The clock must not jump while the listener waits for a real database.
+    autojump_clock.rate, autojump_clock.autojump_threshold = 1, inf
     if kind == "sqlite":
         model, store = SqliteModel(path), SqliteCheckpoints(path, setup="PRAGMA foreign_keys = ON")
     else:
