@@ -65,6 +65,7 @@ async def test_the_state_as_of_a_time_includes_the_events_of_that_moment(conn, e
     assert await accounts.load(unique("nothing"), as_of=datetime.now(UTC)) == (0, NO_STREAM)
 
 
+@pytest.mark.parametrize("version", ["3.9.4", "4.1.1", "26.1"])
 @pytest.mark.server
 async def test_events_that_are_gone_are_not_taken_for_an_empty_state(conn, events):
     await conn.set_metadata(unique("account"), StreamMetadata(truncate_before=1))

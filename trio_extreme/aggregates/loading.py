@@ -47,17 +47,23 @@ async def read_until(conn: Connection, history: History[Any, Any], as_of: int | 
     def is_wanted(event: Event) -> bool:
         return event.number <= as_of if isinstance(as_of, int) else event.created <= as_of
 
-    async with conn.read_stream(history.stream, resolve_links=False, missing_ok=True) as reader:
-        async for page in reader.pages():
-            events = list(takewhile(is_wanted, page))
-            history.extend(events)
-            if len(events) < len(page):
-                if history.ends is None and page[0].number > 0 and as_of != NO_STREAM:
-                    # Whatever `whole_history` says: nothing at all is left of that state.
-                    raise HistoryIncomplete(history.stream)
-                return
+    told = None
+    try:
+        async with conn.read_stream(history.stream, resolve_links=False) as reader:
+            async for page in reader.pages():
+                events = list(takewhile(is_wanted, page))
+                history.extend(events)
+                if len(events) < len(page):
+                    if history.ends is None and page[0].number > 0 and as_of != NO_STREAM:
+                        # Whatever `whole_history` says: nothing at all is left of that state.
+                        raise HistoryIncomplete(history.stream)
+                    return
+    except StreamNotFound as error:
+        # Over TCP, the server reports where a soft-deleted stream ended. It may have been deleted between two pages.
+        history.clear()
+        told = error.last_number
     if history.ends is None:
-        history.skip_to(await _find_hidden_end(conn, history))
+        history.skip_to(await _find_hidden_end(conn, history) if told is None else told)
     if isinstance(as_of, int) and as_of > history.number:
         raise EventNotFound(history.stream, as_of)
 
