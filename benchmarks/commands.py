@@ -20,7 +20,7 @@ from uuid import uuid4
 
 import trio
 
-from benchmarks.library import settings
+from benchmarks.connecting import settings
 from benchmarks.peer import running
 from trio_extreme import Aggregates, Connection, EventTypes, NewEvent, WrongExpectedVersion, open_connection
 

@@ -18,7 +18,7 @@ from statistics import median
 import trio
 
 from benchmarks import bare
-from benchmarks.library import settings
+from benchmarks.connecting import settings
 from benchmarks.memory import peak_memory
 from benchmarks.peer import EVENT_SIZE, EVENT_TYPE, STREAM, running, running_peer
 from trio_extreme import Connection, NewAppend, NewEvent, find_differences, open_connection, open_copier

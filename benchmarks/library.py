@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from benchmarks.bare import BATCH, IN_FLIGHT, WINDOW, check_all
+from benchmarks.connecting import settings
 from benchmarks.peer import (
     BUSY_ROUNDS,
     BUSY_STREAM,
@@ -28,11 +29,6 @@ if TYPE_CHECKING:
     from trio_extreme import Connection, Event, Handler, Subscription
 
 _DATA = bytes(EVENT_SIZE)
-
-
-def settings(port: int) -> Settings:
-    """How the library is connected here: as its defaults are."""
-    return Settings(host="127.0.0.1", port=port, username="admin", password="changeit")
 
 
 def _holding(port: int, events: int) -> Settings:

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import trio
 
-from benchmarks.library import settings
+from benchmarks.connecting import settings
 from benchmarks.peer import STREAM, running_peer
 from trio_extreme import open_connection
 

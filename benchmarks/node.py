@@ -14,7 +14,8 @@ from statistics import median
 import trio
 
 from benchmarks.bare import BATCH, PAGE_SIZE
-from benchmarks.library import append_batches, settings
+from benchmarks.connecting import settings
+from benchmarks.library import append_batches
 from benchmarks.peer import EVENT_SIZE, STREAM, running, running_peer
 from trio_extreme import open_connection
 

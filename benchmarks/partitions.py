@@ -22,7 +22,7 @@ import psycopg
 import trio
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from benchmarks.library import settings
+from benchmarks.connecting import settings
 from benchmarks.peer import EVENT_SIZE, STORED_STREAM, running, running_peer
 from trio_extreme import Event, Handlers, Listener, PostgresCheckpoints, PostgresTransaction, open_connection
 

@@ -22,7 +22,7 @@ import psycopg
 import trio
 
 from benchmarks import frameworks, partitions
-from benchmarks.library import settings
+from benchmarks.connecting import settings
 from benchmarks.memory import peak_memory
 from benchmarks.peer import EVENT_SIZE, STORED_STREAM, running_peer
 from tests.support.postgres import running_postgres
