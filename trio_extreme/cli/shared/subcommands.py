@@ -1,4 +1,4 @@
-"""What the commands that have subcommands share."""
+"""The check that a command with subcommands was given one."""
 
 from __future__ import annotations
 
