@@ -101,7 +101,8 @@ def test_an_operator_finds_discards_and_retries_dead_letters(cli, shop):
         assert act("retry balances").json()["entries"] == 2
         wait_until(lambda: shop.model.rows() == [0, 1])
         assert doctor(cli, shop) == (0, [])
-        assert "4111" not in str(shop.model.query("SELECT * FROM trio_extreme_replicas"))
+        # The error names the card. Its digits could also occur in a time or an id.
+        assert "card" not in str(shop.model.query("SELECT * FROM trio_extreme_replicas"))
 
 
 def test_a_stuck_listener_names_its_event_and_a_waiting_replica_does_not_hide_it(cli, shop):
