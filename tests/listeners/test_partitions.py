@@ -10,7 +10,7 @@ from opentelemetry.sdk.metrics import MeterProvider
 from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 
 from tests.checkpoints.models import until
-from tests.listeners.partitioned import INSERT, SETUP, Shop, clear, handled, owned, record, rows, until_shared
+from tests.listeners.partitioned import SETUP, Shop, clear, handled, owned, record, rows, until_shared
 from tests.sessions.steps import GRPC, TCP
 from tests.support.helpers import new_events
 from tests.support.listening import listen, running
@@ -414,7 +414,9 @@ async def test_deadlocks_stay_exact_and_are_explained_once(shop, caplog):
 
 async def test_a_role_that_owns_nothing_and_has_few_connections_is_enough(shop, caplog):
     async def handle(event, db):
-        await db.execute(INSERT, [event.stream, event.number, 0])
+        await record(event, db)
+        # Fast handlers could finish before the pool reaches the role's limit.
+        await until(lambda: "an extra connection" in caplog.text)
 
     await PostgresCheckpoints(shop.dsn, setup=SETUP).load("sales")
     query(shop.dsn, "CREATE USER sharer PASSWORD 'x' CONNECTION LIMIT 3")
