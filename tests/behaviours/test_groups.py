@@ -1,6 +1,7 @@
 """Persistent subscriptions."""
 
 import json
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 import trio
@@ -8,7 +9,7 @@ import trio.testing
 
 from tests.behaviours.consuming import assert_silent, connected, next_item, read_numbers, take, take_items
 from tests.support.helpers import assert_nothing_left, new_events
-from tests.support.server import unique
+from tests.support.server import is_real, unique
 from trio_extreme import (
     ANY,
     END,
@@ -52,6 +53,22 @@ def consume(conn, in_flight=10, stream="people", **options):
     return conn.subscribe_persistent(unique(stream), "group", in_flight=in_flight, **options)
 
 
+@asynccontextmanager
+async def take_over(conn):
+    """Join after the only consumer has left. A server in another process may see the join first, so retry there."""
+    async with AsyncExitStack() as stack:
+        with trio.fail_after(10):
+            while True:
+                try:
+                    events = await stack.enter_async_context(consume(conn))
+                    break
+                except TooManyConsumers:
+                    if not is_real():
+                        raise
+                await trio.sleep(0.05)
+        yield events
+
+
 # --- consuming
 
 
@@ -84,7 +101,7 @@ async def test_the_next_consumer_gets_only_unacked_events(conn):
         for _ in range(2):
             await events.ack(await next_item(events))
         assert await take(events, 1) == [2]
-    async with consume(conn) as events:
+    async with take_over(conn) as events:
         assert await take(events, 2) == [2, 3]
         await assert_nothing_but(events, [2, 3])
 
@@ -216,7 +233,7 @@ async def test_a_disconnected_consumer_does_not_count_towards_the_limit(node, co
 async def test_a_consumer_that_left_does_not_count_towards_the_limit(conn):
     await create(conn, 3)
     for _ in range(5):
-        async with consume(conn) as events:
+        async with take_over(conn) as events:
             assert await take(events, 3) == [0, 1, 2]
             with pytest.raises(TooManyConsumers):
                 await consume(conn).__aenter__()
@@ -277,7 +294,7 @@ async def test_entering_a_missing_or_full_group_raises(node, conn):
     async with connected(node) as other, consume(other):
         with pytest.raises(TooManyConsumers):
             await consume(conn).__aenter__()
-    async with consume(conn) as events:
+    async with take_over(conn) as events:
         assert await take(events, 1) == [0]
     assert_nothing_left(conn)
 
