@@ -24,6 +24,7 @@ FAILED = {
 FAILED_OVER_GRPC = {
     15: "a filtered subscription with room for one event overflowed with the server's reports alone, again and again",
     264: "a subscription waited for ever when the call that replaced its broken one got no answer",
+    504: "a live subscription reported no gap when its stream was deleted between a broken call and the next one",
 }
 
 FOUND_BY = {

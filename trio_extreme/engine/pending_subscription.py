@@ -83,6 +83,11 @@ class PendingSubscription(PendingRequest[Confirmation]):
             self.drops = 0
             self.mailbox.mark(mark)
 
+    def report_gap(self) -> None:
+        """Tell the consumer that events may be missing here, although the subscription has stayed open."""
+        if self.state is OPEN:
+            self.mailbox.opened(Opened(self.session, self.correlation), again=True)
+
     def drop(self, error: TrioExtremeError) -> None:
         """The server has ended it."""
         if self.state is not OPEN:

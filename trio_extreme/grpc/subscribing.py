@@ -1,7 +1,8 @@
 """Subscriptions to a stream or to the log over gRPC.
 
 A subscription always names the event after which it begins. So if a proxy resets its call, or its connection is about
-to close, another call goes on from there, and the subscriber notices nothing, unless the server is a new one.
+to close, another call goes on from there, and the subscriber notices nothing, unless the server is a new one,
+or events were deleted between the two calls.
 
 Servers can leave out events without a word: old ones at the start of a call (`Feed._verify`), and all at scavenged
 events of an index (`IndexFeed`). Where that may have happened, what the call brings is held back until a read has shown
@@ -89,6 +90,8 @@ class Feed:
         # The call's events and notices that are held back until `_verify` has passed.
         self._items: deque[list[bytes] | bytes] = deque()
         self._is_held = False
+        # True until the first event of a call that resumes a live subscription to a stream.
+        self._may_skip = False
         # The notice of this call at which events may be missing.
         self._doubted_notice = ""
         # The time by which the call must be confirmed. The engine only watches that until the subscription is open.
@@ -105,6 +108,7 @@ class Feed:
             self._call = call = exchange.call("Streams/Read", streams.ReadReq(options=await self._locate()))
             self._items.clear()
             self._is_held = False
+            self._may_skip = bool(self._stream) and self._request.lasting and self._request.state is OPEN
             call.on_receive = self._receive
             began = trio.current_time()
             self._confirm_by = began + exchange.session.settings.attempt_timeout if self._request.state is OPEN else inf
@@ -224,6 +228,11 @@ class Feed:
             self._changed.set()
 
     def _take_events(self, bodies: list[bytes]) -> None:
+        if self._may_skip:
+            self._may_skip = False
+            # The server reads the events between two calls from the stream, so it omits those that were deleted since.
+            if self._after + 1 < number_of(decode_all(bodies[:1])[0]) < MAX_NUMBER:
+                self._request.report_gap()
         self._last_body = bodies[-1]
         self._request.push(bodies)
 
