@@ -64,7 +64,8 @@ def make_app(conn: Connection, balances: Balances, running: RunningListeners) ->
 
     @app.get("/health")
     async def health() -> JSONResponse:
-        is_ready = running.is_ready and await balances.is_reachable()
+        # The database comes first, because the server may be lost while the query runs.
+        is_ready = await balances.is_reachable() and running.is_ready
         return JSONResponse(running.status, 200 if is_ready else 503)
 
     return app

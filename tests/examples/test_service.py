@@ -20,10 +20,11 @@ import trio
 
 from examples.service.accounts import TYPES, Deposited, Overdrawn, Withdrawn, book, evolve
 from examples.service.balances import Balances
+from examples.service.web import make_app
 from tests.support.listening import running
 from tests.support.postgres import dsn, postgres
 from tests.support.systems import needs_signals
-from trio_extreme import Aggregates, open_connection
+from trio_extreme import Aggregates, open_connection, run_listeners
 from trio_extreme.embedded import open_node
 
 __all__ = ["dsn", "postgres"]
@@ -170,6 +171,22 @@ async def test_a_replica_stays_in_service_while_a_migration_holds_up_the_read_mo
             assert await service.pay("deposits", "1") == 200
             assert await service.until("/health", listener="offline") == 200
         assert await service.until("/accounts/ana", balance="1.00") == 200
+
+
+@pytest.mark.parametrize("version", ["4.1.1", "26.1"])
+async def test_the_health_check_fails_if_the_server_is_lost_while_it_asks_the_database(node, conn, tmp_path):
+    class SlowBalances(Balances):
+        async def is_reachable(self):
+            node.faults.kill()
+            await trio.sleep(1)
+            return True
+
+    balances = SlowBalances(conn, str(tmp_path / "balances.db"))
+    async with run_listeners(balances.listener) as listeners:
+        assert listeners.is_ready
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(make_app(conn, balances, listeners))) as client:
+            response = await client.get("http://service/health")
+    assert (response.status_code, response.json()["is_connected"]) == (503, False)
 
 
 def test_the_health_check_is_the_recipe_of_the_manual():
