@@ -779,7 +779,8 @@ class LiveSubscription(_SingleSubscription[_E_PushedEvent]):
     """The result of `subscribe_live` and `subscribe_all_live`: under `async with`, an async iterator of events.
 
     It promises no more than the server does: events that are written while the connection is down never arrive. After
-    each such time `with_notices()` gives `Reconnected(gap_possible=True)`; without notices a warning is logged. Only
+    each such time `with_notices()` gives `Reconnected(gap_possible=True)`; without notices a warning is logged. Over
+    gRPC, `subscribe_live` also reports a gap if events were deleted or truncated while it replaced a broken call. Only
     one task at a time can iterate over it; a second one gets `trio.BusyResourceError`.
     """
 
