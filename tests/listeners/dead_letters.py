@@ -4,7 +4,9 @@ from collections import defaultdict
 
 import trio
 
+from tests.support.listening import running
 from trio_extreme import ALL, DeadLetter, Filter, Handlers, Listener, NewEvent
+from trio_extreme.listeners.transactions import TransactionalProgress
 
 SETUP = "CREATE TABLE IF NOT EXISTS booked (turn INTEGER, stream TEXT, number INTEGER)"
 TABLE = "trio_extreme_dead_letters"
@@ -77,3 +79,23 @@ class Bank:
 
 async def entries_of(listener):
     return [(entry.stream, entry.number, entry.error) for entry in await listener.dead_letters()]
+
+
+async def counts_while_draining(bank, monkeypatch, after_commit, **options):
+    """Return the count in the status at each retry. `after_commit(listener)` delays the news of each commit."""
+
+    async def handle_again(*arguments):
+        outcome = await original(*arguments)
+        await after_commit(listener)
+        return outcome
+
+    async def handle(event, db):
+        counts.append(listener.status.dead_letters)
+        await bank.book(event, db)
+
+    original, counts = TransactionalProgress.handle_again, []
+    monkeypatch.setattr(TransactionalProgress, "handle_again", handle_again)
+    bank.bad.clear()
+    async with running(listener := bank.listener(handle, **options)):
+        await bank.until_whole(listener)
+    return counts

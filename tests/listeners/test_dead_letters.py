@@ -12,7 +12,7 @@ from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 
 from tests.checkpoints.models import SqliteModel
 from tests.copying.helpers import scavenge
-from tests.listeners.dead_letters import SETUP, TABLE, Bank, entries_of
+from tests.listeners.dead_letters import SETUP, TABLE, Bank, counts_while_draining, entries_of
 from tests.support.listening import Seen, listen, running
 from trio_extreme import (
     ANY,
@@ -125,6 +125,17 @@ async def test_a_second_bad_event_in_a_queue_stops_it_there(bank, stopped, caplo
     assert await entries_of(stopped) == [(A, 2, "ValueError")]
     assert bank.booked() == bank.but(a=[0, 1])
     assert errors(caplog) == ["listener 'balances' keeps its dead letter account-a/2, whose retry raised ValueError"]
+
+
+@pytest.mark.parametrize("is_counted", [False, True])
+async def test_a_removed_entry_is_subtracted_once(bank, stopped, monkeypatch, is_counted):
+    async def after_commit(listener):
+        if is_counted:
+            # The task of the handler may not call it.
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(listener.dead_letters)
+
+    assert await counts_while_draining(bank, monkeypatch, after_commit) == [2, 1]
 
 
 async def test_a_hundred_keys_that_fail_slowly_do_not_hold_up_the_others(bank):

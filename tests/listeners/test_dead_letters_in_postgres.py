@@ -10,7 +10,7 @@ from tests.checkpoints.drivers import DRIVERS, Alchemy, Django, inserting, repli
 from tests.checkpoints.models import SqliteModel, blocks_of, until
 from tests.checkpoints.test_drivers import settings
 from tests.faces.using import AIO, BLOCKING, write
-from tests.listeners.dead_letters import SETUP, TABLE, Bank, entries_of
+from tests.listeners.dead_letters import SETUP, TABLE, Bank, counts_while_draining, entries_of
 from tests.listeners.partitioned import rows, until_shared
 from tests.sessions.steps import GRPC, TCP
 from tests.support.listening import running
@@ -206,6 +206,15 @@ async def test_discarding_waits_for_the_transaction_of_the_partition(bank, parti
         await until(lambda: listener.status.dead_letters == 0)
     assert discarded < 2
     assert bank.booked()[A] == [0, 1, 2][: 3 - discarded]
+
+
+async def test_a_poll_right_after_a_retry_does_not_report_an_empty_queue_too_early(bank, monkeypatch):
+    async def until_polled(listener):
+        [(stored,)] = bank.query(f"SELECT count(*) FROM {TABLE}")  # noqa: S608 - a constant
+        await until(lambda: listener.status.dead_letters == stored)
+
+    await fill(bank, partitions=2)
+    assert await counts_while_draining(bank, monkeypatch, until_polled, partitions=2) == [2, 1]
 
 
 async def test_a_deferred_constraint_makes_an_entry_and_fails_its_retry(bank):

@@ -52,6 +52,8 @@ class Monitor:
         self.has_policy = has_policy
         #: The totals as they were seen last, or None. Any thread may read it.
         self.summary: Summary | None = None
+        #: How often `summary` was read from the table.
+        self.reads = 0
         self.poll_at = -inf
         #: Each gets the head of every queue, after the table has changed.
         self.observers: set[Callable[[Mapping[int, Row]], None]] = set()
@@ -89,7 +91,8 @@ class Monitor:
             except CheckpointError as error:
                 error.add_note(f"DeadLetter() needs the table {DEAD_LETTERS}: see docs/guides/dead-letters.md")
                 raise
-        self.summary, self.poll_at = await table.summary(), -inf
+        await self._read_summary(table)
+        self.poll_at = -inf
 
     async def check(self, session: Session) -> None:
         """Raise `CheckpointError` if there are entries that later events would overtake in this replica."""
@@ -116,7 +119,7 @@ class Monitor:
                 async with open_session(self.store, self._name) as session:
                     result = await action(session)
                     if self.summary is not None:
-                        self._note(await DeadLetterTable(session).summary())
+                        self._note(await self._read_summary(DeadLetterTable(session)))
                     return result
 
     async def poll(self, session: Session) -> None:
@@ -125,7 +128,7 @@ class Monitor:
             return
         self.poll_at = trio.current_time() + _POLL_INTERVAL
         table = DeadLetterTable(session)
-        self.summary = summary = await table.summary()
+        summary = await self._read_summary(table)
         if not self.observers:
             return
         if summary != self._polled:
@@ -144,7 +147,7 @@ class Monitor:
     async def add(self, session: Session, rows: list[Row]) -> None:
         """Add entries in the open transaction. Raises `QueueFull`."""
         table = DeadLetterTable(session)
-        self.summary = summary = await table.summary()
+        summary = await self._read_summary(table)
         if self.is_full:
             raise QueueFull(
                 f"the dead-letter queue of {self._who} is full ({summary.entries:,} entries), so it does not advance. "
@@ -153,9 +156,12 @@ class Monitor:
         await table.add(rows)
         self._note(summary._replace(entries=summary.entries + len(rows), oldest=summary.oldest or rows[0].added))
 
-    def note_removed(self) -> None:
+    def note_removed(self, reads_before: int) -> None:
+        """Subtract the entry that a transaction has removed. `reads_before` is `reads` from before its commit."""
         if self.summary is not None:
-            self._note(self.summary._replace(entries=max(0, self.summary.entries - 1)))
+            # A later read may have seen the commit. Subtracting again could report 0 while an entry is left.
+            removed = 1 if self.reads == reads_before else 0
+            self._note(self.summary._replace(entries=max(0, self.summary.entries - removed)))
 
     def note_cleared(self) -> None:
         if self.summary is not None:
@@ -165,6 +171,11 @@ class Monitor:
         if self._full is None or self._full.take():
             self._full = self._full or Reminder()
             logger.error("%s", error)
+
+    async def _read_summary(self, table: DeadLetterTable) -> Summary:
+        self.summary = summary = await table.summary()
+        self.reads += 1
+        return summary
 
     def _note(self, estimate: Summary) -> None:
         self.summary, self.poll_at = estimate, min(self.poll_at, trio.current_time() + _AFTER_CHANGE)

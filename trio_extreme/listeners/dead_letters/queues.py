@@ -256,7 +256,7 @@ class KeyQueues:
 
     async def _retry(self, head: Row, event: Event) -> Exception | None:
         """Handle the event of a head, and return the handler's error if it fails."""
-        progress = self._progress
+        progress, reads_before = self._progress, self._monitor.reads
         try:
             with progress.waits.of(progress.handling, event):
                 outcome = await progress.handle_again(
@@ -272,7 +272,7 @@ class KeyQueues:
         if outcome is STOP:
             self._handler.stop()
         else:
-            self._monitor.note_removed()
+            self._monitor.note_removed(reads_before)
             if head.error is not None:
                 logger.info("%s has handled its dead letter %r", progress.waits.who, event)
         return None
