@@ -231,7 +231,10 @@ class Command(ExitStack):
         return chunk
 
     def type(self, text):
-        self.stdin.write(text.encode())
+        left = text.encode()
+        # The file is unbuffered, so a signal can end a write early.
+        while left:
+            left = left[self.stdin.write(left) :]
 
     def wait_for(self, text, file=None):
         """Wait until standard error, or this file, has shown the text. Return all that it has shown."""
