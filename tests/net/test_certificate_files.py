@@ -67,6 +67,46 @@ async def test_a_renewed_client_certificate_is_used_with_the_same_options(tmp_pa
     await ping(settings, open_signed_by(OLD, clients=NEW))
 
 
+@pytest.mark.parametrize("moment", ["before", "after"])
+async def test_a_client_certificate_that_the_program_has_added_outlasts_a_new_ca(settings, moment):
+    if moment == "before":
+        OLD.issue_cert("billing").configure_cert(settings.tls)
+    NEW.cert_pem.write_to_path("ca.pem")
+    await ping(settings, open_signed_by(NEW))
+    if moment == "after":
+        OLD.issue_cert("billing").configure_cert(settings.tls)
+    await ping(settings, open_signed_by(NEW, clients=OLD))
+
+
+async def test_a_ca_that_the_program_has_added_outlasts_a_new_ca(settings):
+    (own := trustme.CA()).configure_trust(settings.tls)
+    NEW.cert_pem.write_to_path("ca.pem")
+    for authority in own, NEW:
+        await ping(settings, open_signed_by(authority))
+
+
+async def test_the_programs_ciphers_outlast_a_new_ca(settings):
+    settings.tls.maximum_version = ssl.TLSVersion.TLSv1_2
+    settings.tls.set_ciphers("aRSA")
+    NEW.cert_pem.write_to_path("ca.pem")
+    with pytest.raises(ConnectFailed):
+        await ping(settings, open_signed_by(NEW))
+
+
+@pytest.mark.parametrize("added", ["ca", "certificate"])
+async def test_a_renewed_client_certificate_replaces_only_that_of_its_file(tmp_path, autojump_clock, added):
+    path = tmp_path / "user.pem"
+    OLD.issue_cert("billing").private_key_and_cert_chain_pem.write_to_path(path)
+    settings = Settings.from_url(f"esdb://127.0.0.1:2113?tlsVerifyCert=false&userCertFile={path}", first_attempts=1)
+    OLD.configure_trust(settings.tls) if added == "ca" else OLD.issue_cert("own").configure_cert(settings.tls)
+    renewed = NEW.issue_cert("billing")
+    # Half of a renewal: the new certificate with a key that does not match.
+    path.write_bytes(OLD.issue_cert("other").private_key_pem.bytes() + renewed.cert_chain_pems[0].bytes())
+    await ping(settings, open_signed_by(OLD, clients=OLD))
+    renewed.private_key_and_cert_chain_pem.write_to_path(path)
+    await ping(settings, open_signed_by(OLD, clients=NEW if added == "ca" else OLD))
+
+
 def make_plain_ca():
     """Return a CA without the extension keyUsage, like that of `openssl req -x509`."""
     key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=plain")
