@@ -101,8 +101,9 @@ class Faults:
     block. Starting an active fault again replaces its end time.
 
     `answer_late`, `answer_twice` and `drop_reply` affect the next `count` answers to `command`. By default that is any
-    read, write or subscription; pings, heartbeats, unsubscribes and the handshake have to be named. If several faults
-    wait for the same answer, the oldest one applies.
+    read, write or subscription; pings, heartbeats, unsubscribes and the handshake have to be named. The library's
+    background checks, such as those of the leader and of a listener's lag, are never affected. If several faults wait
+    for the same answer, the oldest one applies.
     """
 
     def __init__(

@@ -16,6 +16,7 @@ from math import inf
 
 import trio
 
+from trio_extreme.engine.background import background_check
 from trio_extreme.engine.connecting import only_node, open_stream
 from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.engine.gossip import LEADERLESS, Member
@@ -111,14 +112,16 @@ class IsolationWatch:
         """Begin to move to a better node, and return whether there is one."""
         if self._node is None:
             return False
+        with background_check("the other nodes"):
+            return await self._move(state)
+        return False
+
+    async def _move(self, state: str) -> bool:
         target: NodeAddress | None = None
-        try:
-            if self._nodes.is_cluster and (target := await self._nodes.discovery.find_other(self._endpoint)) is None:
-                return False
-            address = only_node(self._settings) if target is None else target.address
-            await trio.aclose_forcefully(await open_stream(self._settings, self._connect, address, is_first=False))
-        except TrioExtremeError:
+        if self._nodes.is_cluster and (target := await self._nodes.discovery.find_other(self._endpoint)) is None:
             return False
+        address = only_node(self._settings) if target is None else target.address
+        await trio.aclose_forcefully(await open_stream(self._settings, self._connect, address, is_first=False))
         if self._current.session is self._session:
             logger.warning(
                 "the node at %s has lost its cluster (its state stays %s); moving to %s", self._address, state, address
@@ -136,6 +139,11 @@ class IsolationWatch:
             members = await self._session.next_gossip(inf if self._node is None else seconds)
             return self._state_in(members, is_own=True)
         await trio.sleep(seconds)
+        with background_check("the node's state"):
+            return await self._ask_over_tcp()
+        return None
+
+    async def _ask_over_tcp(self) -> str | None:
         if self._may_lead:
             # Servers may check the user's rights before they look at their own state.
             with suppress(NotMaster, AccessDenied, NotAuthenticated):
@@ -168,7 +176,7 @@ class IsolationWatch:
         is_suspect = False
         while source := next((each for each in self._sources if each not in tried), None):
             tried.append(source)
-            with suppress(TrioExtremeError):
+            with background_check("a node's gossip"):
                 members = await self._nodes.discovery.ask(source)
                 if (state := self._state_in(members, is_own=False)) is not None:
                     return state

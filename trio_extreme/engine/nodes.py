@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 import trio
 
+from trio_extreme.engine.background import background_check
 from trio_extreme.engine.connecting import Backoff, lookup_timeout, only_node, os_error_text
 from trio_extreme.engine.gossip import LEADERLESS, Member, choose, explain_no_choice, unknown_states
 from trio_extreme.engine.renewal import Renewal
@@ -258,7 +259,7 @@ class Discovery:
         seeds = await self.seeds()
         known, may_add = {each.seed[:2] for each in seeds}, True
         for seed in seeds:
-            with suppress(TrioExtremeError):
+            with background_check("a node's gossip"):
                 members = await self.ask(seed)
                 others = [each for each in members if each.endpoint(tls=tls) != stalled]
                 if any(member.is_master for member in others):

@@ -32,8 +32,8 @@ class PageSizer:
         if events or unsent:
             self._mean = _fade(self._mean, size / (events + unsent))
         fitting = int(self._page_bytes / self._mean) if self._mean else FIRST_PAGE
-        if self.mean_sent:
-            fitting = min(fitting, int(MAX_FILTERED * self._page_bytes / self.mean_sent))
+        if fitting * self.mean_sent > MAX_FILTERED * self._page_bytes:
+            fitting = int(MAX_FILTERED * self._page_bytes / self.mean_sent)
         if events or unsent:
             self.count = max(1, min(self._limit, fitting, self.count * GROWTH))
         else:

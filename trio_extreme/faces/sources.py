@@ -12,13 +12,14 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from enum import Enum, auto
-from types import FrameType, TracebackType
+from types import FrameType
 from typing import Any
 
 import trio
 
 from trio_extreme.engine.changes import ChangeIterator
 from trio_extreme.engine.failures import copy_error
+from trio_extreme.engine.session import Session
 from trio_extreme.errors import TrioExtremeError
 from trio_extreme.faces.auto_ack import AutoAck
 from trio_extreme.faces.takers import Caller, Callers
@@ -186,22 +187,18 @@ class GroupSource(PersistentSubscription):
         await super()._start()
         self._takers = Callers(self._caller, self._buffer.max_events)  # pyright: ignore[reportIncompatibleVariableOverride]
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        await super().__aexit__(kind, error, traceback)  # noqa: ASYNC102 - it shields itself
-        # On Trio, the connection's block follows and does this. Here the process may end without it.
-        if (session := self._engine.current.alive) is not None:
-            seconds = self._engine.settings.close_timeout
-            with trio.move_on_after(seconds, shield=True) as waiting:
-                await session.flushed((self._stream, self._group))
-            if waiting.cancelled_caught:
-                logger.warning(
-                    "%s: the last acks may not have been sent within %g s (close_timeout); if the program ends "
-                    "before they are sent, the events will be redelivered",
-                    self._name,
-                    seconds,
-                )
+    async def _until_left(self, session: Session) -> None:
+        # On Trio, the connection's block follows and sends the last acks. Here the process may end without it.
+        seconds = self._engine.settings.close_timeout
+        with trio.move_on_after(seconds, shield=True) as waiting:
+            await session.flushed((self._stream, self._group))
+        if waiting.cancelled_caught:
+            logger.warning(
+                "%s: the last acks may not have been sent within %g s (close_timeout); if the program ends "
+                "before they are sent, the events will be redelivered",
+                self._name,
+                seconds,
+            )
 
     async def fill(self, wanted: Wanted) -> None:
         self._send_settled()

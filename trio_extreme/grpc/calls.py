@@ -8,6 +8,9 @@ from google.protobuf.message import Message
 PREFIX = Struct(">BI")
 """Precedes each message: a flag for compression, and the length."""
 
+BACKGROUND_HEADER = "trio-extreme-background"
+"""Marks the calls of a background check. Only the embedded node looks at it."""
+
 
 def prefixed(message: Message) -> bytes:
     """Return a message as it travels in a call."""

@@ -18,10 +18,9 @@ import trio
 from trio_extreme.engine.pending_subscription import PendingSubscription
 from trio_extreme.errors import AccessDenied, GroupNotFound, TooManyConsumers
 from trio_extreme.grpc.calls import CallCut, CallFailed, ChannelLost, prefixed
-from trio_extreme.grpc.channel import Channel
 from trio_extreme.grpc.client_call import ClientCall
 from trio_extreme.grpc.events import name_stream, set_id, split_events
-from trio_extreme.grpc.exchange import MAX_BODY, Exchange
+from trio_extreme.grpc.exchange import MAX_BODY, Carrier, Exchange
 from trio_extreme.grpc.groups import group_exists, name_group
 from trio_extreme.grpc.joining import METHOD, Joins
 from trio_extreme.grpc.messages import METHODS
@@ -92,7 +91,8 @@ class Consumer:
         self._full_at = max(MAX_BODY // 8, MAX_BODY * 7 // 8 - operation.in_flight * _ACK_SIZE)
         self._call: ClientCall
         self._subscription_id = b""
-        self._has_acked = False
+        # The session's `acks_queued` after this call's last acks.
+        self._last_acks = 0
         # The time by which a full call is left; infinite while it takes events.
         self._drain_until = inf
         self._changed = trio.Event()
@@ -128,7 +128,7 @@ class Consumer:
             if isinstance(item, bytes):
                 confirmation = call.method.response.FromString(item).subscription_confirmation
                 self._subscription_id = confirmation.subscription_id.encode()
-        self._call, self._has_acked, self._drain_until = call, False, inf
+        self._call, self._last_acks, self._drain_until = call, 0, inf
         return messages
 
     async def _serve(self, first: list[bytes]) -> bool:
@@ -176,7 +176,8 @@ class Consumer:
                     self._request.push(item)
 
     def _acknowledge(self, take: Callable[[], list[Settlement]]) -> None:
-        self._has_acked = True
+        self._exchange.session.acks_queued += 1
+        self._last_acks = self._exchange.session.acks_queued
         self._call.send_later(partial(self._make_acks, take))
 
     def _make_acks(self, take: Callable[[], list[Settlement]]) -> bytes:
@@ -202,20 +203,22 @@ class Consumer:
 
     def _leave(self, call: ClientCall) -> None:
         call.on_receive = None
-        if call.is_done or not self._has_acked:
+        session = self._exchange.session
+        # The wait of another consumer may have covered these acks.
+        if call.is_done or self._last_acks <= session.acks_arrived:
             call.cancel()
         else:
-            self._exchange.session.wind_up(
-                partial(_leave_after_acks, self._exchange.session.channel, call), group=self._group
-            )
+            session.wind_up(partial(_leave_after_acks, session, call), group=self._group)
 
 
-async def _leave_after_acks(channel: Channel, call: ClientCall) -> None:
+async def _leave_after_acks(session: Carrier, call: ClientCall) -> None:
     """Cancel a call once the server should have read its acks. The protocol cannot confirm that."""
+    queued = session.acks_queued
     try:
         with suppress(ChannelLost):
-            await channel.flushed()
-            await channel.ping()
+            await session.channel.flushed()
+            await session.channel.ping()
         await trio.sleep(PROXY_LAG)
+        session.acks_arrived = max(session.acks_arrived, queued)
     finally:
         call.cancel()

@@ -46,6 +46,8 @@ class Carrier(Protocol):
     settings: Settings
     watch: ServerWatch
     requests: dict[Any, PendingRequest[Any]]
+    acks_queued: int
+    acks_arrived: int
 
     def call(
         self, name: str, credentials: EncodedCredentials, *, leader: bool, request: PendingRequest[Any] | None = None

@@ -25,7 +25,7 @@ from trio_extreme.engine.pending_subscription import PendingSubscription
 from trio_extreme.engine.session import Session, SessionContext
 from trio_extreme.errors import FrameTooLarge, OperationTimedOut, ProtocolError, ServerError, TrioExtremeError
 from trio_extreme.grpc.appends import CHECK_INTERVAL, AppendCalls
-from trio_extreme.grpc.calls import CallFailed, Status
+from trio_extreme.grpc.calls import BACKGROUND_HEADER, CallFailed, Status
 from trio_extreme.grpc.channel import Channel
 from trio_extreme.grpc.client_call import CallError, ClientCall
 from trio_extreme.grpc.exchange import Exchange, Features, GroupKey
@@ -85,6 +85,10 @@ class GrpcSession(Session):
         self._has_started = trio.Event()
         self._winding_up: dict[trio.Event, GroupKey] = {}
         self._counted = (0, 0)
+        #: Counts the times that any consumer has queued acks.
+        self.acks_queued = 0
+        #: The acks up to this count should have reached their groups.
+        self.acks_arrived = 0
 
     async def greet(self, check_credentials: Callable[[], Awaitable[None]], credentials: EncodedCredentials) -> None:
         """Check the credentials, and ask for the server's features in the same round trip."""
@@ -147,6 +151,11 @@ class GrpcSession(Session):
         await self.wound_up(group)
         await self.channel.flushed()
 
+    async def consumers_left(self, group: GroupKey) -> None:
+        # Tasks run in random order within a turn, so a cancelled consumer may need two turns to begin to leave.
+        await trio.lowlevel.checkpoint()
+        await self.wound_up(group)
+
     async def next_gossip(self, seconds: float) -> Sequence[Member]:
         return await self.watch.next_gossip(seconds)
 
@@ -166,6 +175,8 @@ class GrpcSession(Session):
             headers["authorization"] = credentials.data.decode()
         if leader:
             headers["requires-leader"] = "true"
+        if request is not None and request.operation.is_in_background:
+            headers[BACKGROUND_HEADER] = "true"
         call = self.channel.call(name, headers)
         call.screen = partial(self._screen, request, credentials, self.watch.returns)
         return call

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 
 import trio
 
 from trio_extreme.client.connection import Connection
-from trio_extreme.errors import TrioExtremeError, projection_of
+from trio_extreme.engine.background import background_check
+from trio_extreme.errors import projection_of
 from trio_extreme.model.values import Credentials
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.reminders import PATIENCE
@@ -23,7 +24,7 @@ async def expecting_stream(conn: Connection, stream: str, credentials: Credentia
 
     async def look() -> None:
         await trio.sleep(PATIENCE)
-        with suppress(TrioExtremeError):
+        with background_check("a projection's stream"):
             if await conn.last_number(stream, credentials=credentials) is None:
                 logger.warning(
                     "a listener waits for stream %r, which does not exist; if it should have events, enable the "

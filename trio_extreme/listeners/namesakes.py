@@ -9,6 +9,7 @@ from functools import partial
 from inspect import unwrap
 from typing import Any
 
+from trio_extreme.engine.background import background_check
 from trio_extreme.listeners.handlers import Handlers
 
 logger = logging.getLogger("trio_extreme.listeners")
@@ -20,18 +21,20 @@ _running: dict[object, tuple[tuple[str, object], object]] = {}
 @contextmanager
 def comparing_handlers(claim: tuple[str, object], handle: object) -> Iterator[None]:
     """Note that a listener runs during the block. Handlers count as the same if their functions have the same names."""
-    run, names = object(), _names_of(handle)
-    if any(other == claim and others != names for other, others in list(_running.values())):
-        logger.warning(
-            "two listeners have the name %r and the same store, but different handlers. They count as replicas, so "
-            "each event reaches only one of them: give each a name= of its own",
-            claim[0],
-        )
-    _running[run] = claim, names
+    run = object()
+    with background_check("a listener's name"):
+        names = _names_of(handle)
+        if any(other == claim and others != names for other, others in list(_running.values())):
+            logger.warning(
+                "two listeners have the name %r and the same store, but different handlers. They count as replicas, so "
+                "each event reaches only one of them: give each a name= of its own",
+                claim[0],
+            )
+        _running[run] = claim, names
     try:
         yield
     finally:
-        del _running[run]
+        _running.pop(run, None)
 
 
 def _names_of(handle: Any) -> object:

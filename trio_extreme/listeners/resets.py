@@ -8,12 +8,12 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import Any
 
 import trio
 
-from trio_extreme.errors import CheckpointError, TrioExtremeError
+from trio_extreme.engine.background import background_check
+from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.source import Source
 from trio_extreme.model.events import LINK_TYPE, Event
 from trio_extreme.model.values import ALL
@@ -68,7 +68,7 @@ class ResetWatch:
     async def _epoch_before(self, first: Event, checkpoint: int) -> int | None:
         """Return the epoch of the link at a checkpoint, or else that of the next one."""
         source, epoch = self._source, _epoch_of(first)
-        with trio.move_on_after(_READ_TIME), suppress(TrioExtremeError):
+        with trio.move_on_after(_READ_TIME), background_check("a projection's epoch"):
             if (link := await source.read_record(source.stream, checkpoint)) is not None:
                 return _epoch_of(link)
         if epoch != _NEVER_RESET:

@@ -7,6 +7,7 @@ answers. The engine handles credentials, deadlines and retries.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextvars import ContextVar
 from typing import Generic, NamedTuple, TypeVar
 from uuid import UUID
 
@@ -37,6 +38,9 @@ UNAVAILABLE = (ConnectionLost, NotMaster, NotReady, OperationTimedOut)
 NO_ANSWER = (*UNAVAILABLE, OutcomeUnknown)
 """The same for a change that is safe to repeat."""
 
+in_background_check = ContextVar("in_background_check", default=False)
+"""True during a check that the library makes by itself. See `engine/background.py`."""
+
 
 class RetryLater(Exception):
     """The request failed for a reason that may pass.
@@ -60,6 +64,8 @@ class Operation(Generic[T]):
     resend = Resend.AGAIN
     #: True if it changes nothing, so that a read-only connection may send it.
     is_harmless = False
+    #: True for a read or a subscription that was created during a background check.
+    is_in_background = False
     #: True if only the master may carry it out. None is the same, unless the master cannot be reached.
     require_master: bool | None = False
     #: True if a follower accepts it when `require_master` is False. It passes a write on to the master.

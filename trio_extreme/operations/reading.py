@@ -9,7 +9,7 @@ from trio_extreme.errors import AccessDenied, BadRequest, ServerError
 from trio_extreme.model.events import Event, Events, LogEvent, Positioned
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import Position
-from trio_extreme.operations.base import Operation, right_denied
+from trio_extreme.operations.base import Operation, in_background_check, right_denied
 from trio_extreme.wire.commands import decode_text
 
 T = TypeVar("T")
@@ -94,6 +94,7 @@ class ReadOne(Operation[T]):
         self.number = number
         self.resolve_links = resolve_links
         self.require_master = require_master
+        self.is_in_background = in_background_check.get()
 
     def value_of(self, event: Event) -> T:
         raise NotImplementedError
@@ -132,6 +133,7 @@ class ReadStream(ReadPage[StreamPage]):
         self.backwards = backwards
         self.resolve_links = resolve_links
         self.require_master = require_master
+        self.is_in_background = in_background_check.get()
 
 
 class SearchStream(ReadStream):
@@ -158,6 +160,7 @@ class ReadAll(ReadPage[LogPage]):
         self.backwards = backwards
         self.resolve_links = resolve_links
         self.require_master = require_master
+        self.is_in_background = in_background_check.get()
 
 
 def needs_later_start(start: Position) -> bool:

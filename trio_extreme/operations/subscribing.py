@@ -8,7 +8,7 @@ from typing import NamedTuple
 from trio_extreme.errors import AccessDenied, DropReason, ServerError, StreamDeleted, SubscriptionDropped
 from trio_extreme.model.events import TOMBSTONE_TYPE, Positioned
 from trio_extreme.model.values import ALL, MAX_NARROW_NUMBER, MAX_NUMBER, Position
-from trio_extreme.operations.base import Operation, right_denied
+from trio_extreme.operations.base import Operation, in_background_check, right_denied
 
 ALL_STREAMS = ""
 """The name of `$all` in a subscription request."""
@@ -55,6 +55,7 @@ class Subscribe(Operation[Confirmation]):
     def __init__(self, stream: str, *, resolve_links: bool) -> None:
         self.stream = stream
         self.resolve_links = resolve_links
+        self.is_in_background = in_background_check.get()
 
     def cut_at_tombstone(self, messages: Sequence[Positioned]) -> tuple[Sequence[Positioned], StreamDeleted | None]:
         """Return pushed events without the stream's own tombstone, and the error if there was one."""

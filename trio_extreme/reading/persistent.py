@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from math import inf
+from types import TracebackType
 from typing import TypeVar
 from uuid import UUID
 
@@ -13,6 +14,7 @@ from trio.lowlevel import checkpoint, checkpoint_if_cancelled, current_task
 from trio_extreme.engine.engine import Engine
 from trio_extreme.engine.failures import copy_error
 from trio_extreme.engine.mailbox import MAX_TAKE
+from trio_extreme.engine.session import Session
 from trio_extreme.errors import InvalidArgument, ProtocolError, StreamDeleted, TrioExtremeError
 from trio_extreme.model.events import PersistentEvent
 from trio_extreme.model.groups import NakAction, check_nak
@@ -33,6 +35,9 @@ T = TypeVar("T", PersistentEvent, GroupEvents)
 
 MAX_UNSENT = 10_000
 """How many events can be acked or nacked before the writer has to send some of it."""
+
+_LEAVING_TIME = 0.5
+"""The most seconds for which the end of the block waits for the consumer to leave. It needs about one round trip."""
 
 
 class PersistentSubscription(Subscription[PersistentEvent]):
@@ -118,6 +123,18 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         self._auto_ack = self._auto_ack and can_auto_ack()
         if await self._connect(None):
             self._buffer.notices.append(StreamMissing(self._stream))
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        await super().__aexit__(kind, error, traceback)  # noqa: ASYNC102 - it shields itself
+        if (session := self._engine.current.alive) is not None:
+            await self._until_left(session)  # noqa: ASYNC102 - it shields itself
+
+    async def _until_left(self, session: Session) -> None:
+        """Wait until the server gives this consumer no more events, which would be lost with it."""
+        with trio.move_on_after(min(_LEAVING_TIME, self._engine.settings.close_timeout), shield=True):
+            await session.consumers_left((self._stream, self._group))
 
     def _body_ended(self, error: BaseException | None) -> None:
         if isinstance(error, Exception):

@@ -34,6 +34,7 @@ from trio_extreme.tcp.pushes import deliver_to_subscription
 from trio_extreme.tcp.writing import encode_append
 from trio_extreme.wire.commands import Command, decode_text
 from trio_extreme.wire.framing import (
+    BACKGROUND_MARK,
     NO_CORRELATION,
     SKIPPED,
     FrameBatch,
@@ -105,6 +106,9 @@ class TcpSession(Session):
 
     def submit(self, request: PendingRequest[Any]) -> None:
         correlation = self._next_correlation()
+        if request.operation.is_in_background:
+            # It replaces the highest bytes of the counter.
+            correlation = correlation[: -len(BACKGROUND_MARK)] + BACKGROUND_MARK
         request.queue(self.number, correlation)
         self.requests[correlation] = request
         if request.is_page and not self._pages.admit(request):

@@ -29,6 +29,9 @@ SKIPPED = 0x00
 NO_CORRELATION = bytes(16)
 """The correlation id of messages about the whole connection."""
 
+BACKGROUND_MARK = b"\xffbg"
+"""The end of the correlation id of a background check. Only the embedded node looks at it."""
+
 Frame: TypeAlias = tuple[int, int, bytes, bytes]
 """Command, flags, correlation id, and the bytes that follow."""
 

@@ -16,7 +16,7 @@ from trio_extreme.embedded.grpc.calls import Call
 from trio_extreme.embedded.grpc.core import Core
 from trio_extreme.embedded.grpc.errors import handler_failed
 from trio_extreme.embedded.requests.clients import Client, Request
-from trio_extreme.grpc.calls import CallFailed, Status
+from trio_extreme.grpc.calls import BACKGROUND_HEADER, CallFailed, Status
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command, decode_payload
 from trio_extreme.wire.framing import Frame, FrameBuffer
@@ -64,7 +64,8 @@ class Caller(Client):
 
     def _admit(self, command: Command, message: Any) -> Request | None:
         """Return the request, or None if the node has refused or forwarded it."""
-        self.asked = (command, 0, _CORRELATION, b"")
+        if BACKGROUND_HEADER not in self._call.headers:
+            self.asked = (command, 0, _CORRELATION, b"")
         request = Request(self, _CORRELATION, self._call.identity, command, message)
         admits = self._core.service.admits
         return request if admits is None or admits(request) else None

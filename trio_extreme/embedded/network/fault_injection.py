@@ -3,6 +3,7 @@
 Rule 1: without a fault, a connection only checks `stopped` when it reads and `busy` when it sends.
 Rule 2: delayed frames keep their order. A late answer also holds back later frames with its correlation id, because no
 server pushes an event before it has confirmed the subscription.
+Rule 3: the answers to a client's background checks use up no rule, because a test cannot know when those are made.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ import trio
 from trio_extreme.embedded.network.scheduler import Scheduler
 from trio_extreme.embedded.requests.clients import Client
 from trio_extreme.wire.commands import Command
-from trio_extreme.wire.framing import Frame, FrameBuffer
+from trio_extreme.wire.framing import BACKGROUND_MARK, Frame, FrameBuffer
 
 
 class FaultyConnection(Protocol):
@@ -130,9 +131,10 @@ class FaultInjector:
         # The default size limit is for incoming frames only.
         ((command, _, correlation, _),) = FrameBuffer(len(frame)).feed(frame)
         request = connection.asked
+        is_in_background = correlation.endswith(BACKGROUND_MARK)
         if (connection, correlation) in self._late:
             self._late[connection, correlation].append(frame)
-        elif request is None or correlation != request[2] or command in _PUSHED:
+        elif request is None or correlation != request[2] or command in _PUSHED or is_in_background:
             self.pass_on(connection, frame)
         elif rule := next((rule for rule in self._rules if request[0] in rule.commands), None):
             rule.left -= 1
