@@ -1,11 +1,14 @@
 """A handler's other connections are managed as between two requests."""
 
+from contextlib import nullcontext, suppress
+from time import monotonic, sleep
+
 import pytest
 
 from tests.checkpoints.drivers import each_driver, inserting
 from tests.checkpoints.test_drivers import LOCKS, OTHERS, PARK, settings, shop, start
 from tests.faces.using import wait_until
-from trio_extreme import STOP, blocking
+from trio_extreme import STOP, CheckpointError, blocking
 from trio_extreme.checkpoints.django import DjangoCheckpoints
 
 __all__ = ["settings", "shop", "start"]
@@ -112,3 +115,111 @@ def test_a_robust_function_only_logs_and_another_ends_those_of_its_own_event(dri
     replica = start(handle, batch=9)
     assert isinstance(replica.until_failed().__cause__, OSError)
     assert sent == [number for number in range(replica.status.place + 1) if number != 2]
+
+
+@pytest.mark.parametrize("partitions", [None, 2])
+def test_a_second_alias_logs_in_once_a_second(driver, start, shop, dsn, partitions):
+    async def handle(event, db):
+        pids.append(select(second))
+        with suppress(Exception):
+            select(second, "SELECT nothing")
+        db.on_commit(lambda: own.add(select(db.alias)))
+
+    second, pids, own = driver.alias(dsn), [], set()
+    began = monotonic()
+    shop.append(200)
+    replica = start(handle, partitions=partitions, key=partitions and (lambda event: event.number))
+    replica.until_at(199)
+    assert max(len(set(pids)), len(own)) <= (partitions or 1) * (2 + monotonic() - began)
+    sleep(1)
+    shop.append(1)
+    replica.until_at(200)
+    assert pids[-1] not in pids[:-1]
+
+
+def test_a_broken_connection_is_closed_at_once(driver, start, shop, dsn):
+    async def handle(event, db):
+        select(second)
+        await inserting(driver)(event, db)
+        with suppress(Exception):
+            select(second, "SELECT pg_terminate_backend(pg_backend_pid())")
+
+    second = driver.alias(dsn, CONN_MAX_AGE=None)
+    shop.append(10)
+    (replica := start(handle)).until_at(9)
+    assert (shop.rows(), replica.status.last_error) == (list(range(10)), None)
+
+
+# --- the search path of `on_commit`
+
+PATH = "SHOW search_path"
+
+
+def run_in_schema(settings, alias, function):
+    """Call `function` with the handler's search path, after the commit of each of three events."""
+
+    def handle(event, db):
+        if event.number == 3:
+            return STOP
+        path = select(alias, PATH)
+        db.on_commit(lambda: function(path))
+        return None
+
+    with blocking.open_connection(settings) as conn:
+        blocking.Listener(conn, "people", handle, checkpoints=DjangoCheckpoints(alias, schema="green")).run()
+
+
+@pytest.mark.parametrize("own", ["closed", "open", "broken", "closed by the function"])
+@pytest.mark.parametrize("fails", [False, True])
+def test_on_commit_has_the_handlers_search_path_and_the_connection_gets_its_own_back(
+    driver, settings, shop, dsn, *, own, fails
+):
+    from django.db import connections  # noqa: PLC0415 - as above
+
+    def compare(path):
+        paths.append((path, select(alias, PATH)))
+        if own == "closed by the function":
+            connections[alias].close()
+            paths.append((path, select(alias, PATH)))
+        if fails:
+            select(alias, "SELECT nothing")
+
+    alias, paths, expected = driver.alias(dsn, CONN_MAX_AGE=None), [], '"$user", public'
+    if own == "open":
+        expected = select(alias, "SELECT set_config('search_path', 'tenant, public', false)")
+    if own == "broken":
+        shop.query(f"SELECT pg_terminate_backend({select(alias)}, 10000)")
+    shop.append(4)
+    with pytest.raises(CheckpointError, match="ProgrammingError") if fails else nullcontext():
+        run_in_schema(settings, alias, compare)
+    assert set(paths) == {('green, "$user", public',) * 2}
+    assert select(alias, PATH) == expected
+    connections[alias].close()
+
+
+def test_no_connection_is_opened_for_the_search_path(driver, settings, shop, dsn):
+    from django.db import connections  # noqa: PLC0415 - as above
+
+    alias, found = driver.alias(dsn, CONN_MAX_AGE=None), []
+    shop.append(4)
+    run_in_schema(settings, alias, lambda _: found.append(connections[alias].connection))
+    assert [*found, connections[alias].connection] == [None] * 4
+
+
+def test_a_pool_gets_its_connections_back_at_once_and_unchanged(driver, settings, shop, dsn):
+    from django.db import connections  # noqa: PLC0415 - as above
+
+    def use(path):
+        free.append(connections[alias].connection is None)
+        assert select(alias, PATH) == path
+        if len(free) == 3:
+            connections[alias].close()
+
+    alias, free = driver.alias(dsn, OPTIONS={"pool": {"min_size": 1, "max_size": 1}}), []
+    shop.append(4)
+    try:
+        run_in_schema(settings, alias, use)
+        assert (free, select(alias, PATH)) == ([True] * 3, '"$user", public')
+    finally:
+        connections[alias].close()
+        connections[alias].close_pool()

@@ -3,6 +3,7 @@
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
 
+import psycopg
 import pytest
 import trio
 
@@ -199,6 +200,26 @@ async def test_an_index_in_setup_holds_up_nobody_and_the_settings_are_made(conn,
     assert caplog.text == ""
 
 
+@pytest.mark.parametrize("last", ["DELETE FROM seen WHERE number < 0", "DO $$ BEGIN END $$"])
+@pytest.mark.parametrize("was_used", [False, True])
+async def test_idle_partitions_do_not_stall_behind_a_reader(conn, dsn, last, was_used):
+    setup = f"{TABLE}; ALTER TABLE seen ADD COLUMN IF NOT EXISTS note TEXT; {last}"
+    store = PostgresCheckpoints(dsn, setup=setup, timeout=2)
+    models = [Model(conn, store, name, partitions=4) for name in ("sales", "stock")]
+    async with all_running(models):
+        if was_used:
+            await models[0].listener.reached(await conn.append("people", new_events(8)))
+        # Longer than the server keeps a silent session.
+        await trio.sleep(2.5)
+        await until(lambda: len(query(dsn, SESSIONS)) == (3 if last.startswith("DO") else 2))
+        with psycopg.connect(dsn) as report, trio.fail_after(20):
+            report.execute("SELECT * FROM seen")
+            written = await conn.append("people", new_events(8))
+            for model in models:
+                await model.listener.reached(written)
+    await until(lambda: not query(dsn, SESSIONS))
+
+
 async def test_any_other_setup_gives_way_to_a_slow_event_with_a_warning(conn, dsn, caplog):
     store = PostgresCheckpoints(dsn, setup=f"{TABLE}; {INDEX}; DO $$ BEGIN END $$")
     model, unrelated = Model(conn, store, "sales", hangs=first), Model(conn, PostgresCheckpoints(dsn), "unrelated")
@@ -262,3 +283,22 @@ async def test_a_deleted_row_is_not_written_again_with_a_later_checkpoint(conn, 
 def test_a_wrong_size_is_rejected(wrong):
     with pytest.raises(InvalidArgument, match="pool_size must be None, or a number of connections"):
         PostgresCheckpoints("host=localhost", pool_size=wrong)
+
+
+@pytest.fixture
+def without_hashes(dsn):
+    """Removes the functions that OpenSSL's FIPS mode can disable. The server reads that mode only when it starts."""
+    functions = ["md5(text)", "md5(bytea)", "sha256(bytea)"]
+    for function in functions:
+        query(dsn, f"ALTER FUNCTION {function} RENAME TO disabled_{function.partition('(')[0]}")
+    yield
+    for function in functions:
+        query(dsn, f"ALTER FUNCTION disabled_{function} RENAME TO {function.partition('(')[0]}")
+
+
+async def test_partitions_need_no_cryptographic_hash_function(conn, dsn, without_hashes):
+    model = Model(conn, PostgresCheckpoints(dsn, setup=TABLE), "sales", partitions=4)
+    async with running(model.listener):
+        await trio.sleep(3)
+        await model.listener.reached(await conn.append("people", new_events(4)))
+    assert model.listener.status.last_error is None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import ModuleType
 from typing import Any
 
 from trio_extreme.checkpoints.drivers.framework import FrameworkTransaction
@@ -15,11 +16,11 @@ class DjangoCheckpoints(DriverStore[Any]):
 
     Each event is applied exactly once. The handler is called as `handle(event, db)` inside `transaction.atomic(using)`.
     Models use that transaction automatically. `db` is Django's connection, for raw SQL. The thread's other connections
-    are closed by the rules that Django applies between requests.
+    are closed as Django closes them between requests, but `CONN_MAX_AGE` is applied at most once a second.
 
-    Functions registered with `transaction.on_commit` run after the commit, with the thread's own connection. If such a
-    function raises an exception, the functions of the other events still run, and then the listener fails with
-    `CheckpointError`.
+    Functions registered with `transaction.on_commit` run after the commit, with the thread's own connection and the
+    handler's search path. If such a function raises an exception, the functions of the other events still run, and then
+    the listener fails with `CheckpointError`. With `Retry`, an `OSError` is only logged, unless it keeps recurring.
 
     Each listener opens one dedicated connection with the settings of the alias `using`. That connection never comes
     from the alias's pool. On PostgreSQL, the store has the same table, lock and guarantees as `PostgresCheckpoints`,
@@ -39,3 +40,8 @@ class DjangoCheckpoints(DriverStore[Any]):
         pool_size: int | None = None,
     ) -> None:
         super().__init__(using, schema, timeout, pool_size)
+
+    def _import_driver(self) -> ModuleType:
+        from trio_extreme.checkpoints.drivers import django  # noqa: PLC0415 - optional
+
+        return django

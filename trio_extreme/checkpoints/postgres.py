@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from operator import attrgetter, methodcaller
+from types import ModuleType
 from typing import Any
 
 from trio_extreme.checkpoints.sql.driver_session import DriverSession
@@ -95,3 +96,8 @@ class PostgresCheckpoints(DriverStore[PostgresTransaction]):
         from trio_extreme.checkpoints.sql.postgres.psycopg_session import PsycopgSession  # noqa: PLC0415 - optional
 
         return PsycopgSession
+
+    def _import_driver(self) -> ModuleType:
+        from trio_extreme.checkpoints.drivers import psycopg  # noqa: PLC0415 - optional
+
+        return psycopg

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import ModuleType
 from typing import TYPE_CHECKING, Any, cast
 
 from trio_extreme.checkpoints.drivers.framework import FrameworkTransaction
@@ -26,7 +27,7 @@ class SqlAlchemyCheckpoints(DriverStore[Any]):
 
     Each event gets a new session, which the listener flushes and commits together with the checkpoint. The session's
     `after_commit` hooks run after that commit. If a hook raises an exception, the listener fails with
-    `CheckpointError`.
+    `CheckpointError`. With `Retry`, an `OSError` is only logged, unless it keeps recurring.
 
     On PostgreSQL, with psycopg, psycopg2 or asyncpg, the store has the same table, lock and guarantees as
     `PostgresCheckpoints`, and `schema`, `timeout` and `pool_size` have the same meaning. On other databases, the store
@@ -48,3 +49,8 @@ class SqlAlchemyCheckpoints(DriverStore[Any]):
     ) -> None:
         super().__init__(engine, schema, timeout, pool_size)
         cast("Any", self._database).warn(self, schema)
+
+    def _import_driver(self) -> ModuleType:
+        from trio_extreme.checkpoints.drivers import sqlalchemy  # noqa: PLC0415 - optional
+
+        return sqlalchemy

@@ -24,6 +24,9 @@ class CommitRejected(CheckpointError):
 class AfterCommitError(CheckpointError):
     """The transaction is committed, and a function that was to run after it has raised the cause."""
 
+    #: True if the functions raised only errors after which the listener may go on.
+    is_tolerated = False
+
 
 class StalePlan(DatabaseUnavailable):
     """A prepared statement may be outdated. The transaction can be retried at once, and then gets new ones."""

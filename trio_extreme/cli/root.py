@@ -6,6 +6,7 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from importlib import import_module
 from keyword import iskeyword
+from typing import TYPE_CHECKING
 
 import click
 from click.shell_completion import CompletionItem
@@ -15,6 +16,35 @@ from trio_extreme.cli.shared.errors import FAILED, INTERRUPTED
 from trio_extreme.cli.shared.log import set_up_log
 from trio_extreme.cli.shared.output import notice
 from trio_extreme.cli.shared.subcommands import require_subcommand
+
+if TYPE_CHECKING:
+    # Tools such as PyInstaller bundle only the modules that an import statement names.
+    from trio_extreme.cli import (  # noqa: F401
+        append,
+        browse,
+        completion,
+        copy,
+        delete,
+        demo,
+        doctor,
+        export,
+        gossip,
+        group,
+        import_,
+        listeners,
+        meta,
+        parked,
+        ping,
+        projection,
+        read,
+        report,
+        scavenge,
+        serve,
+        translate,
+        user,
+        verify,
+        watch,
+    )
 
 NAME = "trio-extreme"
 _SUMMARIES = {

@@ -13,7 +13,7 @@ from typing import Any, cast
 import trio
 
 from trio_extreme.checkpoints.base import Checkpoints
-from trio_extreme.checkpoints.drivers.framework import FrameworkTransaction
+from trio_extreme.checkpoints.drivers.framework import FrameworkTransaction, Hook, Tolerated
 from trio_extreme.checkpoints.sql.session import CLEANUP_TIME
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
 from trio_extreme.faces.calls import Call, Callback, current_call, current_visit
@@ -84,7 +84,7 @@ class Relay:
             await call.checkpoint()
         result = await call.result_of(self.function, self._invoke((*args, connection.open_db())), self.argument)
         if result is not STOP and (hook := await connection.close_db()) is not None:
-            transaction.hooks.append(partial(run_in, context, hook))  # pyright: ignore[reportArgumentType]
+            transaction.hooks.append(partial(_run_hook, context, hook))
         return result
 
     def _invoke(self, args: tuple[Any, ...]) -> Any:
@@ -104,6 +104,10 @@ class Relay:
             result = await result_of(self.function, result, self.argument)
         # The body of a generator is the user's code too.
         return list(result) if isinstance(result, Iterator) else result
+
+
+async def _run_hook(context: Context, hook: Hook, tolerated: Tolerated) -> list[Exception]:
+    return await run_in(context, partial(hook, tolerated))
 
 
 class RelayedHandlers(Handlers):

@@ -149,6 +149,8 @@ class Connection(ABC):
         self.begun_at = -inf
         #: The id of PostgreSQL's process for the session, once it was asked for.
         self.pid = 0
+        #: The search path, if the store has put its schema on it.
+        self.search_path: str | None = None
         self._pid_of_handshake = _pid_of(driver) if database.is_postgres else 0
         #: The blocking function that was started last.
         self.job: Job[Any] | None = None

@@ -7,15 +7,24 @@ own for as long as that thread runs the handler, or begins or ends its transacti
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from typing import Any
+from weakref import WeakSet
 
+import trio
 from django.db import InterfaceError, connections, transaction  # pyright: ignore[reportMissingImports]
 
 from trio_extreme.checkpoints.drivers import base
 from trio_extreme.checkpoints.drivers.base import Status
-from trio_extreme.checkpoints.drivers.framework import FrameworkConnection, Hook, require_api
+from trio_extreme.checkpoints.drivers.callers import Caller, find_caller
+from trio_extreme.checkpoints.drivers.django_aliases import (
+    OtherConnections,
+    SearchPath,
+    close_old_connections,
+    in_place,
+)
+from trio_extreme.checkpoints.drivers.framework import FrameworkConnection, Hook, Tolerated, call_each, require_api
 from trio_extreme.checkpoints.drivers.jobs import Start, start_in_thread
 from trio_extreme.checkpoints.sql.session import check_statement
 from trio_extreme.checkpoints.sql.statements import Result
@@ -51,7 +60,7 @@ class Database(base.Database):
         wrapper.inc_thread_sharing()
         try:
             # For the receivers of `connection_created`.
-            with _in_place(wrapper):
+            with in_place(wrapper):
                 wrapper.ensure_connection()
             return Connection(self, wrapper)
         except BaseException:
@@ -67,10 +76,27 @@ class Connection(FrameworkConnection):
         self._wrapper = wrapper
         self._dbapi = wrapper.connection
         self._atomic: Any = None
+        self._others = OtherConnections()
+        self._has_worker_threads = False
+        # The calls in whose own threads handlers have run.
+        self._visited: WeakSet[Caller] = WeakSet()
         # After a rollback that fails, `atomic` would connect again, beyond the reach of `cut`.
         wrapper.connect = _refuse_to_connect
         wrapper.close_if_unusable_or_obsolete = _keep_open
         wrapper.execute_wrappers.append(self._watch_statement)
+
+    def lend(self, report: Callable[[BaseException], None], caller: Caller, *, is_concurrent: bool) -> None:
+        super().lend(report, caller, is_concurrent=is_concurrent)
+        self._has_worker_threads = is_concurrent
+        if not is_concurrent:
+            self._visited.add(caller)
+
+    async def close(self) -> None:
+        await super().close()
+        if (caller := find_caller()) is not None and caller in self._visited:
+            # The last transaction may have kept connections that `CONN_MAX_AGE` would close.
+            with trio.CancelScope(shield=True):
+                await caller.visit(_leave_thread)
 
     @contextmanager
     def in_handlers(self) -> Iterator[None]:
@@ -78,18 +104,17 @@ class Connection(FrameworkConnection):
         # Handlers may close the thread's connections, as Celery does around a task. Ours holds the lock.
         wrapper.close = _keep_open
         try:
-            with _in_place(wrapper), self.after_handlers():
+            with self._others.in_use(is_worker_thread=self._has_worker_threads), in_place(wrapper):
                 yield
         finally:
             del wrapper.close
 
     @contextmanager
     def after_handlers(self) -> Iterator[None]:
-        _close_old_connections()
-        try:
-            yield
-        finally:
-            _close_old_connections()
+        with self._others.in_use(is_worker_thread=self._has_worker_threads):
+            path = self.search_path
+            with nullcontext() if path is None else SearchPath(connections[self._wrapper.alias], path):
+                yield
 
     def open_db(self) -> object:
         return self._wrapper
@@ -99,8 +124,12 @@ class Connection(FrameworkConnection):
         functions, self._wrapper.run_on_commit = self._wrapper.run_on_commit, []
         return partial(self._run_on_commit, functions) if functions else None
 
-    async def _run_on_commit(self, functions: list[object]) -> None:
-        self._wrapper.run_on_commit = functions
+    async def _run_on_commit(self, entries: list[object], tolerated: Tolerated) -> list[Exception]:
+        return call_each([partial(self._run_entry, entry) for entry in entries], tolerated)
+
+    def _run_entry(self, entry: object) -> None:
+        # Django knows the form of its entries, and what `robust=True` means.
+        self._wrapper.run_on_commit = [entry]
         self._wrapper.run_and_clear_commit_hooks()
 
     def execute(self, sql: str, *parameters: object) -> Result:
@@ -112,7 +141,7 @@ class Connection(FrameworkConnection):
     def begin(self) -> None:
         self._refuse_if_lost()
         atomic = transaction.atomic(self._wrapper.alias)
-        with _in_place(self._wrapper):
+        with in_place(self._wrapper):
             atomic.__enter__()
         self._atomic = atomic
 
@@ -144,11 +173,12 @@ class Connection(FrameworkConnection):
         finally:
             # Django keeps a database in memory open.
             self.driver.close()
+            self._others.close_taken()
 
     def _leave(self, error: Exception | None) -> None:
         atomic, self._atomic, self._report = self._atomic, None, None
         if atomic is not None:
-            with _in_place(self._wrapper):
+            with in_place(self._wrapper):
                 atomic.__exit__(None if error is None else type(error), error, None)
 
     def _watch_statement(self, execute: Callable[..., object], sql: str, *args: object) -> object:
@@ -166,22 +196,9 @@ def _keep_open() -> None:
     """Do nothing instead of closing the store's connection."""
 
 
-def _close_old_connections() -> None:
-    """Do what Django does before and after a request, except to a connection that the caller has in a transaction."""
-    for each in connections.all(initialized_only=True):
-        if not each.in_atomic_block:
-            each.close_if_unusable_or_obsolete()
+async def _leave_thread() -> None:
+    close_old_connections()
 
 
 def _refuse_to_connect() -> None:
     raise InterfaceError("the listener's connection is lost")
-
-
-@contextmanager
-def _in_place(wrapper: Any) -> Iterator[None]:
-    own = connections[wrapper.alias]
-    connections[wrapper.alias] = wrapper
-    try:
-        yield
-    finally:
-        connections[wrapper.alias] = own

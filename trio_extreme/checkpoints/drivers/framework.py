@@ -7,7 +7,7 @@ heartbeats past the framework, whose objects belong to the handler meanwhile.
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import AbstractContextManager, closing, nullcontext
 from typing import Any, TypeAlias
 
@@ -21,8 +21,10 @@ from trio_extreme.checkpoints.sql.session import Access
 from trio_extreme.checkpoints.transactional import AfterCommitError
 from trio_extreme.errors import InvalidArgument
 
-Hook: TypeAlias = Callable[[], Coroutine[Any, Any, None]]
-"""Runs the `on_commit` or `after_commit` functions of one call of a handler."""
+Tolerated: TypeAlias = tuple[type[Exception], ...]
+
+Hook: TypeAlias = Callable[[Tolerated], Coroutine[Any, Any, list[Exception]]]
+"""Runs the `on_commit` or `after_commit` functions of one call of a handler, as `call_each` does."""
 
 # libpq's numbers for the states of a transaction.
 _STATUSES = {0: Status.ENDED, 3: Status.FAILED}
@@ -37,6 +39,19 @@ def require_api(module: str, user: str) -> Caller:
     return caller
 
 
+def call_each(functions: Iterable[Callable[[], object]], tolerated: Tolerated) -> list[Exception]:
+    """Call functions and return their errors. As in the frameworks, an error ends this, unless it is tolerated."""
+    errors = []
+    for function in functions:
+        try:
+            function()
+        except Exception as error:  # noqa: BLE001 - the listener raises or logs it
+            errors.append(error)
+            if not isinstance(error, tolerated):
+                break
+    return errors
+
+
 class FrameworkConnection(Connection):
     """A connection of a framework."""
 
@@ -45,8 +60,8 @@ class FrameworkConnection(Connection):
     #: Takes the errors of the handler's statements, while the handler has the connection.
     _report: Callable[[BaseException], None] | None = None
 
-    def lend(self, report: Callable[[BaseException], None]) -> None:
-        """Let handlers use the transaction that has begun, until `commit` or `roll_back`."""
+    def lend(self, report: Callable[[BaseException], None], caller: Caller, *, is_concurrent: bool) -> None:  # noqa: ARG002 - for Django
+        """Let the handlers of a caller use the transaction that has begun, until `commit` or `roll_back`."""
         self._report = report
 
     def in_handlers(self) -> AbstractContextManager[object]:
@@ -119,7 +134,7 @@ class FrameworkConnection(Connection):
 class FrameworkTransaction(Access):
     """Stands for the handler's `db` in Trio's thread. The asyncio and blocking APIs give the handler `db` itself."""
 
-    __slots__ = ("_lender", "caller", "connection", "hooks", "is_visited")
+    __slots__ = ("_lender", "caller", "connection", "hooks", "is_visited", "tolerated")
 
     _begins_late = False
 
@@ -134,6 +149,8 @@ class FrameworkTransaction(Access):
         self.is_visited = False
         #: The functions that each call of a handler has left for after the commit.
         self.hooks: list[Hook] = []
+        #: The errors of those functions after which the listener may go on.
+        self.tolerated: Tolerated = ()
         self._lender = session
 
     async def visit(self, function: Callable[[], Awaitable[object]]) -> object:
@@ -143,7 +160,7 @@ class FrameworkTransaction(Access):
             with self.connection.in_handlers():
                 return await function()
 
-        self.connection.lend(self._lender.note_error)
+        self.connection.lend(self._lender.note_error, self.caller, is_concurrent=self._lender.is_concurrent)
         self._lender.note_use()
         self.is_visited = True
         try:
@@ -162,14 +179,18 @@ class FrameworkTransaction(Access):
         with self.connection.after_handlers():
             for hook in self.hooks:
                 try:
-                    await hook()
+                    errors += await hook(self.tolerated)
                 except Exception as error:  # noqa: BLE001 - it is raised after the hooks of the other events
                     errors.append(error)
-        if errors:
-            # Without their texts, which may quote the data of events.
-            names = " and ".join(dict.fromkeys(type(error).__name__ for error in errors))
-            raise AfterCommitError(
-                f"listener {self._lender.name!r} has committed its events, but the on_commit or after_commit functions "
-                f"of {len(errors)} of them raised {names}. They will not run again: catch errors in those functions, "
-                "or do that work in a listener of its own"
-            ) from errors[0]
+        if not errors:
+            return
+        # Without their texts, which may quote the data of events.
+        names = " and ".join(dict.fromkeys(type(error).__name__ for error in errors))
+        failure = AfterCommitError(
+            f"listener {self._lender.name!r} has committed its events, but {len(errors)} of their on_commit or "
+            f"after_commit functions raised {names}. They will not run again: catch errors in those functions, "
+            "or do that work in a listener of its own"
+        )
+        fatal = [error for error in errors if not isinstance(error, self.tolerated)]
+        failure.is_tolerated = not fatal
+        raise failure from (fatal or errors)[0]

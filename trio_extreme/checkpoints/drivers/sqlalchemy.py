@@ -17,7 +17,8 @@ from sqlalchemy import event
 
 from trio_extreme.checkpoints.drivers import base
 from trio_extreme.checkpoints.drivers.base import Status
-from trio_extreme.checkpoints.drivers.framework import FrameworkConnection, Hook, require_api
+from trio_extreme.checkpoints.drivers.callers import Caller
+from trio_extreme.checkpoints.drivers.framework import FrameworkConnection, Hook, Tolerated, require_api
 from trio_extreme.checkpoints.drivers.jobs import Start, start_in_thread
 from trio_extreme.checkpoints.drivers.sqlalchemy_sessions import HandlerSession, Sessions
 from trio_extreme.checkpoints.sql.errors import MYSQL
@@ -163,8 +164,8 @@ class Connection(FrameworkConnection):
             with suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(self.driver.terminate)
 
-    def lend(self, report: Callable[[BaseException], None]) -> None:
-        super().lend(report)
+    def lend(self, report: Callable[[BaseException], None], caller: Caller, *, is_concurrent: bool) -> None:
+        super().lend(report, caller, is_concurrent=is_concurrent)
         self._connection.is_lent = True
 
     def open_db(self) -> object:
@@ -179,7 +180,11 @@ class Connection(FrameworkConnection):
         has_hooks = session.commit() if session.is_idle else await self._await(session, session.commit)
         self._session = None
         self._restore_options()
-        return partial(self._await, session, session.run_hooks) if has_hooks else None
+        return partial(self._run_hooks, session) if has_hooks else None
+
+    async def _run_hooks(self, session: HandlerSession, tolerated: Tolerated) -> list[Exception]:
+        errors: list[Exception] = await self._await(session, partial(session.run_hooks, tolerated))
+        return errors
 
     async def _await(self, session: HandlerSession, function: Callable[[], Any]) -> Any:
         return function() if self._loop is None else await session.db.run_sync(lambda _: function())

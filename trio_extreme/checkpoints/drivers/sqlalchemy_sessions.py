@@ -18,6 +18,7 @@ from typing import Any, NoReturn, cast
 import sqlalchemy.exc
 from sqlalchemy import orm
 
+from trio_extreme.checkpoints.drivers.framework import Tolerated, call_each
 from trio_extreme.errors import InvalidArgument
 
 _all_hooks = attrgetter(*[name for name in vars(orm.SessionEvents) if name[0] != "_" and name != "dispatch"])
@@ -141,10 +142,11 @@ class HandlerSession:
         session.get_bind = _reject_statement
         return True
 
-    def run_hooks(self) -> None:
+    def run_hooks(self, tolerated: Tolerated) -> list[Exception]:
+        """Call the `after_commit` hooks once for each commit, and return their errors."""
+        hooks = [partial(hook, self._session) for hook in self._hooks.listeners]
         try:
-            for _ in range(self._hooks.commits):
-                self._hooks.listeners(self._session)
+            return call_each(hooks * self._hooks.commits, tolerated)
         finally:
             self._session.close()
 

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import AsyncIterator
 from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager
-from importlib import import_module
+from types import ModuleType
 from typing import Any
 
 import trio
@@ -42,13 +43,13 @@ def _is_schema_name(schema: object) -> bool:
 class DriverStore(SqlCheckpoints[Db]):
     """A store whose listeners each have a session, with an advisory lock for their name if it is in PostgreSQL."""
 
-    #: The package that it needs, and its module in `drivers/`.
+    #: The package that it needs.
     _driver: str
     _if_missing: str
 
     def __init__(self, address: object, schema: str | None, timeout: float, pool_size: int | None) -> None:
         try:
-            driver = import_module(f"trio_extreme.checkpoints.drivers.{self._driver}")
+            driver = self._import_driver()
         except ImportError as error:
             if is_installed(self._driver):
                 raise
@@ -66,6 +67,10 @@ class DriverStore(SqlCheckpoints[Db]):
         self._address, self._schema, self._timeout, self._pool_size = address, schema, timeout, pool_size
         self._dialect, self._shares_connection = self._database.dialect, self._database.shares_connection
         self._memories: dict[str, Memory] = {}
+
+    @abstractmethod
+    def _import_driver(self) -> ModuleType:
+        """Return its module in `drivers/`. Use an import statement, so that tools such as PyInstaller find it."""
 
     def __repr__(self) -> str:
         schema = "" if self._schema is None else f" schema={self._schema}"

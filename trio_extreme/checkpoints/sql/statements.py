@@ -71,8 +71,9 @@ POSTGRES_CHECK_AND_LOAD = "SELECT to_regclass(%s) = {id}, (SELECT checkpoint FRO
 POSTGRES_LOAD_MANY = """
     SELECT name, checkpoint FROM {table} WHERE (name = %s OR starts_with(name, %s)) AND tableoid = {id} ORDER BY name
 """
+# The cryptographic hash functions come from OpenSSL, whose FIPS mode may disable them.
 POSTGRES_DIGEST_MANY = """
-    SELECT md5(string_agg(name || checkpoint, ' ' ORDER BY name)) FROM {table}
+    SELECT hashtextextended(string_agg(name || checkpoint, ' ' ORDER BY name), 0) FROM {table}
     WHERE (name = %s OR starts_with(name, %s)) AND tableoid = {id}
 """
 POSTGRES_SWAP_UNLOCKED = """

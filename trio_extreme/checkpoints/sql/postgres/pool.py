@@ -8,13 +8,14 @@ the limit, only a listener without a connection gets one.
 Rule 4: the pool has no task. A borrower sends the heartbeats of its own connections, so it can end without waiting for
 another listener. An idle connection gets none, and is closed before the server would end it.
 Rule 5: after a login was refused, the pool is smaller for a while, so that others can log in.
+Rule 6: if a new connection has to run all of `setup`, which can wait for any reader of its tables, one stays open.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager, nullcontext
+from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from math import inf
 
@@ -27,6 +28,7 @@ from trio_extreme.checkpoints.sql.errors import is_conflict
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.checkpoints.sql.postgres.setup import SetupBlocked
 from trio_extreme.checkpoints.transactional import StalePlan
+from trio_extreme.errors import TrioExtremeError
 from trio_extreme.net.nursery import open_plain_nursery
 
 _PATIENCE = 1.0
@@ -113,7 +115,8 @@ class Pool:
         # With the time of its return, the newest last.
         self._idle: list[tuple[float, PostgresSession]] = []
         self._last_return: tuple[float, PostgresSession | None] = -inf, None
-        self._idle_time = min(_LONGEST_IDLE, database.timeout / 2)
+        #: Seconds after which an idle connection is closed.
+        self.idle_time = min(_LONGEST_IDLE, database.timeout / 2)
 
     @property
     def _room(self) -> float:
@@ -144,7 +147,7 @@ class Pool:
                     borrower.start_opening()
                 return
             since, session = self._idle.pop()
-            if session.is_lost or trio.current_time() - since > self._idle_time:
+            if session.is_lost or trio.current_time() - since > self.idle_time:
                 self.close(session)
             else:
                 borrower.give(session)
@@ -188,7 +191,7 @@ class Pool:
 
     def tidy(self) -> None:
         """Do what is due after some time."""
-        self.close_idle(_PATIENCE if self._room < 0 else self._idle_time)
+        self.close_idle(_PATIENCE if self._room < 0 else self.idle_time)
         logins, now = _registry().logins, trio.current_time()
         for connection, since in logins.items():
             if not connection.pid and now - since > _PATIENCE:
@@ -222,7 +225,12 @@ class Borrower:
             pool.borrowers.append(self)
             self._nursery.start_soon(self._keep)
             try:
-                yield self
+                # It has to give its connection back before the idle ones are closed.
+                async with open_plain_nursery() as keeping:
+                    if self._main.repeats_all_setup:
+                        keeping.start_soon(self._keep_one_open)
+                    yield self
+                    keeping.cancel_scope.cancel()
             finally:
                 # If the database was lost, the idle connections are probably lost too.
                 if pool.borrowers == [self] or self._main.is_lost:
@@ -330,10 +338,25 @@ class Borrower:
             for session in self.held:
                 if main.end_reason is not None:
                     session.connection.cut(main.end_reason)
-                elif session.heartbeat.is_due and session not in self._beating:
-                    self._beating[session] = trio.Event()
-                    self._nursery.start_soon(self._send_heartbeat, session)
+                elif session.heartbeat.is_due:
+                    self._start_heartbeat(session)
             pool.tidy()
+
+    async def _keep_one_open(self) -> None:
+        """Use a connection often enough that it never counts as idle. One borrower does that for the whole pool."""
+        pool = self._pool
+        while True:
+            if self is pool.borrowers[0] and not any(each.held or each.requests for each in pool.borrowers):
+                # A transaction that needs a connection meets the same error.
+                with suppress(TrioExtremeError):
+                    async with self.borrow() as session:
+                        self._start_heartbeat(session)
+            await trio.sleep(pool.idle_time / 3)
+
+    def _start_heartbeat(self, session: PostgresSession) -> None:
+        if session not in self._beating:
+            self._beating[session] = trio.Event()
+            self._nursery.start_soon(self._send_heartbeat, session)
 
     async def _send_heartbeat(self, session: PostgresSession) -> None:
         try:

@@ -26,7 +26,7 @@ from trio_extreme.checkpoints.sql.errors import (
 from trio_extreme.checkpoints.sql.postgres import tables
 from trio_extreme.checkpoints.sql.postgres.heartbeat import Heartbeat
 from trio_extreme.checkpoints.sql.postgres.locks import OF_HOLDERS, AdvisoryLocks
-from trio_extreme.checkpoints.sql.postgres.setup import needed_again
+from trio_extreme.checkpoints.sql.postgres.setup import can_be_shortened, needed_again
 from trio_extreme.checkpoints.sql.session import Move
 from trio_extreme.checkpoints.sql.statements import (
     POSTGRES_CHECK_AND_LOAD,
@@ -132,6 +132,11 @@ class PostgresSession(DriverSession):
             raise
         return session
 
+    @property
+    def repeats_all_setup(self) -> bool:
+        """Whether each further connection has to run all of the store's `setup`."""
+        return not can_be_shortened(self._setup)
+
     def work_for(self, main: PostgresSession, marks: tuple[int, ...]) -> None:
         """Run the next transaction for the listener of another session. It takes these shared locks."""
         self.name, self.table, self.statements, self._marks = main.name, main.table, main.statements, marks
@@ -153,10 +158,8 @@ class PostgresSession(DriverSession):
 
     async def digest(self, prefix: str) -> object:
         """Return a value that changes with the result of `load_many`, and with the locks of this name's holders."""
-        key, locks = (
-            self.key_of(self.name),
-            OF_HOLDERS.format("md5(string_agg(concat(key, ' ', pid), ' ' ORDER BY key, pid))"),
-        )
+        key = self.key_of(self.name)
+        locks = OF_HOLDERS.format("hashtextextended(string_agg(concat(key, ' ', pid), ' ' ORDER BY key, pid), 0)")
         return await self.query(
             f"SELECT ({self._format(POSTGRES_DIGEST_MANY)}), ({locks})", self.name, prefix, key, key
         )

@@ -28,6 +28,9 @@ _PERMANENT = re.compile(
 )
 _TEMPORARY = re.compile(r'create\s+temp(?:orary)?\s+(?:table|view)\s+(?:if\s+not\s+exists\s+)?"?(\w+)', re.IGNORECASE)
 _OF_SESSION = re.compile(r"(set|prepare|load|select\s+set_config)\b", re.IGNORECASE)
+_OF_ROWS = re.compile(r"(insert|update|delete|merge)\b", re.IGNORECASE)
+_ALTER = re.compile(r"alter\s+table\b", re.IGNORECASE)
+_REVERSIBLE = re.compile(r"\b(drop|rename|disable|no\s+force)\b", re.IGNORECASE)
 
 
 class SetupBlocked(DatabaseUnavailable):
@@ -36,18 +39,37 @@ class SetupBlocked(DatabaseUnavailable):
 
 def needed_again(setup: str) -> str:
     """Return `setup` without the statements whose effect is permanent, or all of it if that is not plainly safe."""
+    shortened = _shorten(setup)
+    return setup if shortened is None else shortened
+
+
+def can_be_shortened(setup: str) -> bool:
+    """Return False if a further connection has to run all of `setup`, which may then wait for any reader."""
+    return _shorten(setup) is not None
+
+
+def _shorten(setup: str) -> str | None:
     statements = _split(setup)
-    if statements is None or "pg_temp" in setup.lower():
-        return setup
+    if statements is None or "pg_temp" in setup.lower() or _alters_around_rows(statements):
+        return None
     temporary = {found[1].lower() for each in statements if (found := _TEMPORARY.match(each))}
     needed = []
     for statement in statements:
-        if _OF_SESSION.match(statement) or temporary.intersection(re.findall(r"\w+", statement.lower())):
+        is_of_temporary = temporary.intersection(re.findall(r"\w+", statement.lower()))
+        if is_of_temporary or _OF_SESSION.match(statement) or _OF_ROWS.match(statement):
             needed.append(statement)
         elif not _PERMANENT.match(statement):
             # It may undo a statement that would be left out, as DROP does.
-            return setup
+            return None
     return ";\n".join(needed)
+
+
+def _alters_around_rows(statements: list[str]) -> bool:
+    """Return whether a change of rows may need a state of its table that a later `ALTER TABLE` ends."""
+    first = next((index for index, each in enumerate(statements) if _OF_ROWS.match(each)), len(statements))
+    if not any(_ALTER.match(each) for each in statements[first:]):
+        return False
+    return any(_ALTER.match(each) and _REVERSIBLE.search(each) for each in statements)
 
 
 def _split(sql: str) -> list[str] | None:

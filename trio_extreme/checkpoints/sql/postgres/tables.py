@@ -101,7 +101,7 @@ def prepare_tables(
             _check_successor(connection, name, memory.table, had_row=memory.has_row)
         if schema is not None:
             _create_schema(connection, schema)
-            connection.execute(_PUT_ON_PATH, schema)
+            _put_on_path(connection, schema)
         # `IF NOT EXISTS` also needs the right to create, even if there is nothing to do.
         table = _find(connection, schema) or _create_table(connection, schema, setup)
         _check_key(connection, table)
@@ -119,7 +119,7 @@ def prepare_tables(
 def prepare_further(connection: Connection, table: Table, schema: str | None, setup: Callable[[], None] | None) -> None:
     """Prepare a connection of the pool. It creates no table, because a restore may have dropped it."""
     if schema is not None:
-        connection.execute(_PUT_ON_PATH, schema)
+        _put_on_path(connection, schema)
     if setup is None:
         return
     try:
@@ -282,6 +282,11 @@ def _create_schema(connection: Connection, schema: str) -> None:
     if not _schema_exists(connection, schema):
         _check_for_restore(connection)
         connection.execute(f"CREATE SCHEMA {_quote(schema).replace('%', '%%')}")
+
+
+def _put_on_path(connection: Connection, schema: str) -> None:
+    for (path,) in connection.fetch(_PUT_ON_PATH, schema):
+        connection.search_path = path
 
 
 def _schema_exists(connection: Connection, schema: str) -> bool:

@@ -16,10 +16,14 @@ from functools import cache
 from importlib.util import find_spec
 from itertools import count
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
 from trio.testing import MockClock
+
+if TYPE_CHECKING:
+    # It runs as a script, but tools that bundle a program find modules only through import statements.
+    from trio_extreme.embedded.projections.own import worker  # noqa: F401
 
 TIME_LIMIT = 1.0
 """Seconds of processor time for compiling a query, and for handling one event."""
