@@ -154,6 +154,59 @@ def test_a_hook_that_raises_ends_the_listener_after_the_other_events_hooks(drive
     assert shop.parked() == []
 
 
+def publishing(driver, errors, sent):
+    """Return a handler with two hooks for each even event. The first hook raises the error for the event's number."""
+
+    def publish(number):
+        if number in errors:
+            raise errors[number]("the card 4111")
+
+    async def handle(event, db):
+        await inserting(driver)(event, db)
+        if event.number % 2 == 0:
+            after_commit(driver, db, partial(publish, event.number))
+            after_commit(driver, db, partial(sent.append, event.number))
+
+    return handle
+
+
+@each_driver(LENDING)
+@pytest.mark.parametrize("options", [{}, {"batch": 3}, {"partitions": 1}], ids=str)
+def test_with_retry_a_short_outage_of_a_hook_is_only_logged(driver, start, shop, options, caplog):
+    sent, errors = [], dict.fromkeys([0, 2, 10, 12], ConnectionError)
+    shop.append(20)
+    replica = start(publishing(driver, errors, sent), on_error=Retry(3), **options)
+    replica.until_at(19)
+    assert (shop.rows(), sent) == (list(range(20)), list(range(0, 20, 2)))
+    assert isinstance(replica.status.last_error.__cause__, ConnectionError)
+    assert "raised ConnectionError" in caplog.records[0].getMessage()
+    assert (caplog.records[0].levelno, "4111" in caplog.text) == (logging.ERROR, False)
+
+
+@each_driver(["django", "asyncpg"])
+@pytest.mark.parametrize(
+    ("times", "errors", "last"),
+    [
+        (3, dict.fromkeys(range(2, 20), TimeoutError), 6),
+        (1, dict.fromkeys(range(2, 20), TimeoutError), 4),
+        (3, {2: TimeoutError, 4: KeyError}, 4),
+    ],
+)
+def test_a_long_outage_or_another_error_of_a_hook_ends_the_listener(driver, start, shop, *, times, errors, last):
+    shop.append(20)
+    replica = start(publishing(driver, errors, []), on_error=Retry(times, then=PARK))
+    assert isinstance(replica.until_failed().__cause__, errors[last])
+    assert (shop.rows(), replica.status.place, shop.parked()) == (list(range(last + 1)), last, [])
+
+
+@each_driver(["django"])
+def test_a_patch_raises_the_error_of_its_hook(driver, start, shop):
+    shop.append(1)
+    (replica := start(on_error=Retry(3))).until_at(0)
+    with pytest.raises(CheckpointError, match="raised OSError"):
+        replica.call("patch", driver.face.function(publishing(driver, {0: OSError}, [])))
+
+
 @each_driver(["django", "psycopg"])
 def test_a_slow_hook_keeps_the_lock(driver, start, shop, caplog):
     def send(_):

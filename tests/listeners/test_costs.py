@@ -6,7 +6,8 @@ from collections import Counter
 import pytest
 import trio
 
-from tests.checkpoints.models import PostgresModel
+from tests.checkpoints.models import PostgresModel, until
+from tests.sessions.steps import always_both_protocols
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
 from trio_extreme import ALL, STOP, Filter, MemoryCheckpoints, NewAppend, NewEvent, open_connection
@@ -134,13 +135,71 @@ async def test_the_log_is_counted_only_while_the_status_is_read(conn):
 
 
 async def test_the_first_read_of_the_status_knows_the_age_of_the_oldest_event(conn):
-    async with running(listener := listen(conn, Seen(), ALL, filter=ORDERS, paused=True)):
+    async with running(listener := listen(conn, Seen(seconds=lambda event: 1000), ALL, filter=ORDERS)):
+        await conn.append("order-0", NewEvent("Placed"))
+        await trio.sleep(2)
         await append_orders(conn, 50)
         await trio.sleep(10)
         status = listener.status
-        assert (status.lag_seconds is not None, 0 < status.lag_events < 50) == (True, True)
+        assert (status.lag_seconds is not None, 0 < status.lag_events <= 51) == (True, True)
         await trio.sleep(2)
-        assert listener.status.lag_events == 50
+        assert listener.status.lag_events == 51
+
+
+@always_both_protocols
+@pytest.mark.parametrize(("options", "seconds"), [({"paused": True}, 5), ({}, 65)], ids=["paused", "stalled"])
+async def test_the_log_is_counted_while_the_listener_is_held_up(conn, options, seconds):
+    await conn.append("order-1", new_events(600))
+    async with running(listener := listen(conn, Seen(seconds=lambda event: 1000), ALL, filter=ORDERS, **options)):
+        await trio.sleep(seconds)
+        assert listener.status.lag_events == 600
+
+
+@pytest.mark.parametrize(("minutes", "is_counted"), [(14, True), (16, False)])
+async def test_the_log_is_counted_for_a_quarter_of_an_hour_after_a_read(conn, minutes, is_counted):
+    await conn.append("order-1", new_events(100))
+    listener = listen(conn, Seen(seconds=lambda event: 30), ALL, filter=ORDERS)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(listener.run)
+        assert listener.status.handled == 0
+        await trio.sleep(60 * minutes)
+        await conn.append("order-1", new_events(200))
+        await trio.sleep(10)
+        status = listener.status
+        nursery.cancel_scope.cancel()
+    assert (status.lag_events == 300 - status.handled) == is_counted
+
+
+@always_both_protocols
+async def test_a_standby_counts_one_page_and_then_only_what_is_added_to_it(conn, node):
+    await conn.append("order-1", [NewEvent("Placed", b"x" * 1000) for _ in range(300)])
+    options = {"checkpoints": MemoryCheckpoints(), "standby": True, "filter": ORDERS, "page_size": 100}
+    active = listen(conn, Seen(seconds=lambda event: 0.2), ALL, **options)
+    async with open_connection(node.settings, connect=node.connect) as other, running(active):
+        async with running(standby := listen(other, Seen(), ALL, **options)):
+            await trio.sleep(30.1)
+            # A new page each second would be 3 MB.
+            assert other.statistics().bytes_received < 700_000
+            assert 95 <= standby.status.lag_events <= 110
+            await trio.sleep(3)
+            status = standby.status
+        assert abs(status.lag_events - (300 - active.status.handled)) <= 6
+        assert status.lag_seconds is not None
+
+
+@pytest.mark.postgres
+async def test_a_paused_listener_with_partitions_counts_the_log(dsn):
+    model = PostgresModel(dsn)
+    async with open_node(port=None) as node, open_connection(node.settings, connect=node.connect) as conn:
+        listener = listen(conn, model.insert, ALL, filter=ORDERS, checkpoints=model.store(), partitions=4)
+        async with running(listener):
+            await listener.reached(await conn.append("order-1", new_events(1)))
+            await listener.pause()
+            before = conn.statistics().bytes_received
+            await conn.append("order-1", [NewEvent("Placed", b"x" * 1000) for _ in range(600)])
+            await until(lambda: conn.statistics().bytes_received > before + 600_000)
+            await trio.sleep(0.5)
+            assert listener.status.lag_events == 600
 
 
 async def test_an_idle_standby_sends_no_requests_and_notices_an_event_at_once(conn):

@@ -157,7 +157,7 @@ async def test_a_busy_key_keeps_the_others_close_so_that_a_pause_is_quick(conn, 
     async with running(listener):
         await trio.sleep(100 * seconds)
         assert 16 <= lead_of(seen) <= 64
-        with trio.fail_after(34 * seconds):
+        with trio.fail_after(max(6, 34 * seconds)):
             place = await listener.pause()
         assert sorted(seen.checkpoints) == list(range(place + 1))
 
@@ -189,3 +189,64 @@ async def test_among_long_calls_only_a_far_longer_or_retried_one_is_slow(conn, f
         await seen.wait_for(26)
         await trio.sleep(1)
     assert (max(seen.checkpoints) > 25 and 10 not in seen.checkpoints) == has_passed
+
+
+def in_runs(event):
+    return event.number // 150
+
+
+@always_both_protocols
+async def test_keys_that_come_in_runs_keep_all_tasks_busy_and_a_pause_is_still_quick(conn):
+    await conn.append("people", new_events(2400))
+    seen = Seen(seconds=lambda event: 0.02)
+    listener = listen(conn, seen, concurrency=16, key=in_runs)
+    async with running(listener):
+        await trio.sleep(1)
+        assert len(seen.checkpoints) > 750
+        with trio.fail_after(2.1):
+            place = await listener.pause()
+    assert sorted(seen.checkpoints) == list(range(place + 1))
+    assert all(seen.checkpoints.index(number) < seen.checkpoints.index(number + 1) for number in range(149))
+
+
+@pytest.mark.parametrize(("seconds", "has_passed"), [(0.03, True), (0.04, False)])
+async def test_other_keys_pass_a_backlog_of_up_to_five_seconds(conn, seconds, has_passed):
+    await conn.append("people", new_events(151))
+    seen = Seen(seconds=lambda event: seconds)
+    async with running(listen(conn, seen, concurrency=2, key=in_runs)):
+        await trio.sleep(0.5)
+        assert (150 in seen.checkpoints) == has_passed
+        await trio.sleep(0.7)
+        assert 150 in seen.checkpoints
+
+
+@pytest.mark.parametrize("first", [0, 500], ids=["from the start", "among quick calls"])
+async def test_a_busy_key_is_judged_by_its_own_call_time(conn, first):
+    await conn.append("people", new_events(2000))
+    seen = Seen(seconds=lambda event: 0.005 if event.number % 2 or event.number < first else 0.1)
+    listener = listen(conn, seen, concurrency=16, key=lambda e: e.number if e.number < first else half_busy(e))
+    async with running(listener):
+        await trio.sleep(0.15 + first * 0.005 / 16)
+        with trio.fail_after(6):
+            await listener.pause()
+
+
+async def test_a_slow_key_is_remembered_while_it_has_no_events(conn):
+    seen = Seen(seconds=lambda event: 0.005 if event.number % 2 else 0.1)
+    async with running(listener := listen(conn, seen, concurrency=16, key=half_busy)):
+        for _ in range(5):
+            await listener.reached(await conn.append("people", new_events(2)))
+        await conn.append("people", new_events(2000))
+        await trio.sleep(0.15)
+        with trio.fail_after(6):
+            await listener.pause()
+
+
+async def test_a_backlog_that_is_not_the_oldest_holds_the_others_back_too(conn):
+    await conn.append("people", new_events(1000))
+    seen = Seen(seconds=lambda event: 0.1)
+    listener = listen(conn, seen, concurrency=4, key=lambda e: "first" if e.number < 40 else e.number < 500 or e.number)
+    async with running(listener):
+        await trio.sleep(2)
+        with trio.fail_after(6):
+            await listener.pause()

@@ -114,8 +114,9 @@ class EventTypes(Generic[E]):
         - `Handlers` calls `decode` for the type names of classes that have a handler. It also calls `decode` for names
           that are neither registered nor ignored, unless they begin with `$`. The class of the result selects the
           handler.
-        - If `decode` raises an exception for a name that is not `in` this object, `Handlers` treats the event as
-          unknown, unless the exception came from `event.parse`.
+        - If `decode` raises an exception for a name that is not `in` this object, the event may be another program's.
+          `Handlers` then skips it after the listener's `Retry`, unless the exception came from `event.parse` or the
+          name has been decoded before. To make your own names safe, override `__contains__` to return True for them.
         """
         if event.type in self._ignored:
             return None

@@ -1,10 +1,10 @@
 """Handling several events at a time, and those with the same key in order.
 
 Rule 1: the checkpoint stays before the oldest unfinished event, so a crash can repeat later events that were handled.
-Rule 2: an event begins only within a small window after the oldest unfinished one. So a key with a backlog does not
-fall far behind the others, and a pause is quick.
-Rule 3: while the call for the oldest event is slow, the window extends to `MAX_EVENTS` and `MAX_BYTES`. So a slow event
-holds up only its own key.
+Rule 2: an event can always begin within a small window after the oldest unfinished one. The window extends to
+`MAX_EVENTS` and `MAX_BYTES` while no key has a backlog of more than a few seconds. So the tasks stay busy, and a pause
+is quick.
+Rule 3: the window also extends while the call for the oldest event is slow. So a slow event holds up only its own key.
 Rule 4: a pause finishes the events up to the last one that has begun, so that none of them is handled twice.
 """
 
@@ -23,6 +23,7 @@ from typing import Any
 import trio
 
 from trio_extreme.errors import InvalidArgument
+from trio_extreme.listeners.backlogs import Backlogs
 from trio_extreme.listeners.control import StopSignal
 from trio_extreme.listeners.dead_letters.queues import KeyQueues
 from trio_extreme.listeners.delivery import (
@@ -57,8 +58,6 @@ MAX_BYTES = 32 * 1024 * 1024
 _SLOW_SECONDS, _SLOW_FACTOR = 0.5, 10
 """A call is slow after this time, if it is being retried or has taken this many times as long as the median call."""
 
-_RECENT_CALLS = 99
-
 
 @dataclass(slots=True, eq=False)
 class _InFlight:
@@ -71,6 +70,7 @@ class _InFlight:
     #: Counts the events in the order of their arrival.
     index: int = 0
     is_position: bool = False
+    key: Hashable = None
     #: When its handler was first called.
     began: float | None = None
 
@@ -85,7 +85,7 @@ class ConcurrentDelivery(Delivery):
         self._key = key
         self._indexes = count()
         self._in_flight: deque[_InFlight] = deque()
-        self._durations: deque[float] = deque(maxlen=_RECENT_CALLS)
+        self._backlogs = Backlogs()
         self._first_queued = trio.lowlevel.ParkingLot()
         self._key_ready = trio.lowlevel.ParkingLot()
         # `deliver` and `finish` wait here for the tasks.
@@ -103,6 +103,8 @@ class ConcurrentDelivery(Delivery):
         # The oldest unfinished event, once its call is slow.
         self._slow: _InFlight | None = None
         self._busy = self._bytes = 0
+        self._is_finishing = False
+        self._backlogs.too_long.clear()
         # The last event before the mark, until the checkpoint has passed it.
         self._marked: _InFlight | None = None
         self._taken, self.oldest = {}, None
@@ -128,14 +130,24 @@ class ConcurrentDelivery(Delivery):
     def _has_room(self) -> bool:
         if len(self._in_flight) < self._window:
             return True
-        return self._in_flight[0] is self._slow and len(self._ready) < self._concurrency and not self._is_at_limit()
+        return len(self._ready) < self._concurrency and not self._is_at_limit() and self._is_window_extended()
 
     def _can_begin(self) -> bool:
         """Return whether a task may take the first of the ready keys."""
         if not self._ready or self._stop_signal.is_final:
             return False
+        is_in_window = self._ready[0][0] < self._in_flight[0].index + self._window
+        # A pause has to wait for all events that are left, so holding some back would only prolong it.
+        return is_in_window or self._is_finishing or self._is_window_extended()
+
+    def _is_window_extended(self) -> bool:
         oldest = self._in_flight[0]
-        return self._ready[0][0] < oldest.index + self._window or oldest is self._slow
+        if oldest is self._slow:
+            return True
+        if self._backlogs.median is None or self._backlogs.too_long:
+            return False
+        # The backlog of the oldest key does not change while its call goes on, but the estimate does.
+        return not self._backlogs.is_too_long(oldest.key, len(self._queues[oldest.key]), _running_time(oldest))
 
     async def _watch_oldest(self) -> None:
         """Extend the window when the oldest event is slow. One task polls, because a timer for each event is costly."""
@@ -151,10 +163,11 @@ class ConcurrentDelivery(Delivery):
     def _is_slow(self, entry: _InFlight) -> bool:
         if entry.began is None or (seconds := trio.current_time() - entry.began) < _SLOW_SECONDS:
             return False
-        if not self._durations or id(entry.event) in self.handler.retried:
+        median = self._backlogs.median
+        if median is None or id(entry.event) in self.handler.retried:
             return True
         # If every call takes long, the busy key just has a backlog.
-        return seconds >= _SLOW_FACTOR * sorted(self._durations)[len(self._durations) // 2]
+        return seconds >= _SLOW_FACTOR * median
 
     def _is_at_limit(self) -> bool:
         events = len(self._in_flight)
@@ -176,18 +189,23 @@ class ConcurrentDelivery(Delivery):
         self._in_flight.append(entry)
         self._bytes += entry.size
         # Without a key function each event has a key of its own.
-        key = entry if self._key is None else self._key(event)
+        key = entry.index if self._key is None else self._key(event)
+        entry.key = key
         queue = self._queues.setdefault(key, deque())
         queue.append(entry)
         if len(queue) == 1:
             heappush(self._ready, (entry.index, key))
             self._key_ready.unpark()
-        elif len(queue) > QUEUED_PER_WORKER and self._progress.filter is not None:
+            return
+        self._backlogs.note_length(key, len(queue), _running_time(queue[0]))
+        if len(queue) > QUEUED_PER_WORKER and self._progress.filter is not None:
             # If the server cannot filter, an event keeps its whole page in memory, with all that did not match.
             entry.event = deepcopy(event)
 
     async def finish(self) -> None:
         self._drop_after_last_begun()
+        self._is_finishing = True
+        self._key_ready.unpark()
         await trio.lowlevel.checkpoint()
         while self._busy or self._can_begin():
             await self._changed.park()
@@ -248,8 +266,8 @@ class ConcurrentDelivery(Delivery):
             await self._let_others_run()
             # If the event counts as not handled, its key never becomes ready again.
             if await self.handler.handle(entry.event):
-                self._durations.append(trio.current_time() - began)
                 queue.popleft().event = None
+                self._note_call(key, trio.current_time() - began, len(queue))
                 self._bytes -= entry.size
                 if queue:
                     heappush(self._ready, (queue[0].index, key))
@@ -260,6 +278,12 @@ class ConcurrentDelivery(Delivery):
                     await self._progress.store()
             self._busy -= 1
             self._changed.unpark_all()
+
+    def _note_call(self, key: Hashable, seconds: float, events_left: int) -> None:
+        self._backlogs.note_call(seconds)
+        if self._key is not None:
+            self._backlogs.note_call_of(key, seconds)
+            self._backlogs.note_length(key, events_left, 0.0)
 
     def _advance_checkpoint(self) -> bool:
         """Move the checkpoint up to the first unfinished event. Return whether it has to be stored."""
@@ -275,6 +299,10 @@ class ConcurrentDelivery(Delivery):
                 self._progress.waiting.cancel()
         self.oldest = self._in_flight[0].event if self._in_flight else None
         return last is not None and (self._progress.advance(last.checkpoint, events) or has_skipped)
+
+
+def _running_time(entry: _InFlight) -> float:
+    return 0.0 if entry.began is None else trio.current_time() - entry.began
 
 
 def make_delivery(  # noqa: PLR0917 - the first three are given in advance

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
-from functools import partial
+from contextlib import AbstractContextManager, asynccontextmanager
 from typing import Any
 
 import trio
@@ -14,8 +13,10 @@ from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.control import StopSignal
 from trio_extreme.listeners.error_handling import Append, GuardedHandler
 from trio_extreme.listeners.handlers import STOP, InTurn, UnusableHandler
-from trio_extreme.listeners.on_error import DeadLetter, OnError, Stop
+from trio_extreme.listeners.hook_failures import HookFailures
+from trio_extreme.listeners.on_error import DeadLetter, OnError, Retry, Stop
 from trio_extreme.listeners.progress import Progress
+from trio_extreme.listeners.transactions import TransactionalProgress
 from trio_extreme.listeners.visits import Visit
 from trio_extreme.model.events import Event
 from trio_extreme.model.groups import NakAction
@@ -48,7 +49,13 @@ class CheckpointedHandler(GuardedHandler):
         )
         self.progress = progress
         self._handling = progress.handling
-        progress.on_retry = partial(setattr, self, "last_error")
+        progress.on_retry = self.note_error
+        if isinstance(on_error, Retry) and isinstance(progress, TransactionalProgress):
+            progress.hook_failures = HookFailures(on_error, self.note_error)
+
+    def attempt_of_dead_letter(self, retries: int, *, has_failed: bool) -> AbstractContextManager[None]:
+        """Like `attempt`. An event that has failed, unlike one that only waited for its key, is retried for ever."""
+        return self._decode_retries.attempt(is_last=not has_failed and retries >= self.max_retries)
 
     async def try_once(self, batch: list[Event]) -> bool:
         """Call the handler without applying `on_error` or STOP. Return whether the batch was handled."""

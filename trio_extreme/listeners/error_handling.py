@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager
+from functools import partial
 from typing import Any
 
 import trio
@@ -11,12 +13,13 @@ import trio
 from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.errors import NotMaster
 from trio_extreme.listeners.control import StopSignal
-from trio_extreme.listeners.handlers import STOP, UnusableHandler, check_awaitable
+from trio_extreme.listeners.handlers import STOP, UnusableHandler, call_handler, check_awaitable
 from trio_extreme.listeners.on_error import OnError, Park, Retry, Stop, decide
 from trio_extreme.listeners.parking import parked_link
 from trio_extreme.listeners.retry_logging import RETRY_DELAY, Outage, Retries
 from trio_extreme.listeners.stalls import HANDLER, Waits, describe
 from trio_extreme.listeners.transient_failures import TransientFailures
+from trio_extreme.listeners.undeclared import DecodeRetries
 from trio_extreme.model.events import Event, NewEvent
 from trio_extreme.model.groups import NakAction
 from trio_extreme.operations.base import NO_ANSWER
@@ -59,11 +62,24 @@ class GuardedHandler:
         self.call, self._on_error, self._append = call, on_error, append
         self._name, self._waits, self._is_of_log = name, waits, is_of_log
         self._retries = Retries(waits)
+        #: The number of retries that `on_error` grants to an event.
+        self.max_retries = on_error.times if isinstance(on_error, Retry) else 0
+        self._decode_retries = DecodeRetries(self.note_error)
 
-    async def handle(self, given: Any, first_attempt: Attempt | None = None) -> bool:
+    def note_error(self, error: Exception) -> None:
+        self.last_error = error
+
+    def attempt(self, retries: int = 0) -> AbstractContextManager[None]:
+        """Return a context manager for the calls of the handler that follow this many retries of their events.
+
+        The listener's task enters one for all first attempts, which is cheaper than one for each event.
+        """
+        return self._decode_retries.attempt(is_last=retries >= self.max_retries)
+
+    async def handle(self, given: Any, attempt: Attempt | None = None) -> bool:
         """Call the handler with an event or a list of events. Return whether that counts as handled.
 
-        `first_attempt` stands for a call that was made already.
+        If `attempt` is given, it stands for the first call, which was made already.
         """
         # Not `waits.of` or `call_handler`, which would be more calls for each event.
         waits, wait = self._waits, object()
@@ -75,7 +91,7 @@ class GuardedHandler:
             while True:
                 result: Any = _NOT_CALLED
                 try:
-                    result = self.call(given) if first_attempt is None or retries else first_attempt()
+                    result = self.call(given) if attempt is None else attempt()
                     outcome = await result
                 except self._not_of_event as error:
                     self._note_if_transient(given, error)
@@ -94,11 +110,16 @@ class GuardedHandler:
                 if self.stop_signal.is_set:
                     return False
                 retries += 1
+                attempt = partial(self._retry, given, retries)
         finally:
             del waits.open[wait]
             if self.retried:
                 self.retried.discard(id(given))
         return await self._give_up(policy, given, failure)
+
+    async def _retry(self, given: Any, retries: int) -> object:
+        with self.attempt(retries):
+            return await call_handler(self.call, given)
 
     def stop(self) -> None:
         """End the listener after its current events."""

@@ -144,7 +144,8 @@ class GroupListener:
         self._task_status = task_status
         try:
             async with self._waits.watched(), self._expected():
-                await self._consume_until_stopped()
+                with self._handler.attempt():
+                    await self._consume_until_stopped()
         finally:
             self._state = ListenerState.STOPPED
         if self._handler.failure is not None:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Awaitable, Callable, Sequence
 from enum import Enum
-from functools import partial
+from functools import cached_property, partial
 from inspect import isasyncgenfunction, isawaitable, isgeneratorfunction, signature
 from typing import Any, Final, TypeAlias, TypeVar
 
@@ -16,14 +15,10 @@ from trio_extreme.checkpoints.drivers.framework import FrameworkTransaction
 from trio_extreme.errors import InvalidArgument, UnknownEventType, refuse
 from trio_extreme.former_pickles import enter, upgraded
 from trio_extreme.listeners.typed import with_body
+from trio_extreme.listeners.undeclared import UndeclaredTypes, decoding_ahead
 from trio_extreme.model.events import Event
 from trio_extreme.model.typed.bodies import converter
 from trio_extreme.model.typed.unreadable import is_error_of_parsing
-
-logger = logging.getLogger("trio_extreme.listeners")
-
-_MAX_FOREIGN_TYPES = 1000
-"""How many names one `Handlers` logs. Other programs choose them, so there must be a limit."""
 
 Handler: TypeAlias = Callable[[Any], Awaitable[object]] | Callable[[Any, Any], Awaitable[object]]
 """`handle(event)`, or `handle(event, db)` with a transactional store. With `batch=` it gets a list of events."""
@@ -60,8 +55,6 @@ class Handlers:
 
     # `types`, if their `decode` is the user's, which may know more names than they list.
     _decoder: EventTypes[Any] | None = None
-    # The unknown names for which that `decode` has failed.
-    _foreign: frozenset[str] = frozenset()
 
     def __init__(self, types: EventTypes[Any] | None = None, *, strict: bool = False) -> None:
         if not isinstance(types, EventTypes | None):
@@ -137,34 +130,30 @@ class Handlers:
 
     def _call_decode(self, event: Event, types: EventTypes[Any]) -> object:
         """Return what the user's `decode` makes of an event, or None if the event is to be skipped."""
+        undeclared = self._undeclared
         try:
-            return types.decode(event)
+            body = types.decode(event)
         except UnknownEventType:
             if self._required is not None and (event.type in self._by_type or event.type not in types):
                 raise
+            return None
         except Exception as error:
             # The user's code can fail in any way for the event of another program.
-            if event.type in types or is_error_of_parsing(error):
+            if event.type in types or event.type in undeclared.decoded or is_error_of_parsing(error):
                 raise
-            self._log_foreign(event, types, error)
             if self._required is not None:
                 raise UnknownEventType(event.stream, event.number, event.type) from error
-        return None
+            if undeclared.note_failure(event, error):
+                raise
+            return None
+        if body is not None and event.type not in undeclared.decoded and event.type not in types:
+            undeclared.note_decoded(event)
+        return body
 
-    def _log_foreign(self, event: Event, types: EventTypes[Any], error: Exception) -> None:
-        if event.type not in self._foreign and len(self._foreign) < _MAX_FOREIGN_TYPES:
-            self._foreign |= {event.type}
-            # The error's text may quote the event's data.
-            logger.warning(
-                "%s.decode raised %s for event %d of stream %r, so its type %r is treated as unknown. If this program "
-                "should handle that type, add it to the EventTypes, or override __contains__; otherwise put it into "
-                "ignore= (further events of this type are not logged)",
-                type(types).__name__,
-                type(error).__name__,
-                event.number,
-                event.stream,
-                event.type,
-            )
+    @cached_property
+    def _undeclared(self) -> UndeclaredTypes:
+        # The constructor does not run for an object that is unpickled.
+        return UndeclaredTypes(type(self._decoder).__name__)
 
     def _find_by_body(self, event: Event, types: EventTypes[Any]) -> tuple[Callable[..., Awaitable[object]], Event]:
         """Like `_find`, but the class of the body that `decode` returns comes before the event's name."""
@@ -190,8 +179,10 @@ class InTurn:
 
     async def __call__(self, events: list[Event], *more: Any) -> object:
         if more and isinstance(transaction := more[0], FrameworkTransaction):
+            with decoding_ahead():
+                calls = list(map(self._decode, events))
             # The store's statements run where the caller is, so the batch changes threads once.
-            return await transaction.visit(partial(self._call_each, list(map(self._decode, events)), transaction))
+            return await transaction.visit(partial(self._call_each, calls, transaction))
         for index, event in enumerate(events):
             self.index = index
             try:  # noqa: SIM105 - `suppress` would cost two calls for each event

@@ -2,13 +2,16 @@
 
 Its subscription knows that only while the listener takes events from it. If the listener is stuck, paused or waiting,
 a task asks the server instead.
+
+Counting the events of the log means downloading them. So they are all counted only while the listener is halted or
+stalled, and while the application reads the status. A standby counts one page in any case.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Sequence
-from contextlib import suppress
+from collections import deque
+from collections.abc import Callable, Sequence
 from copy import deepcopy
 from datetime import UTC, datetime
 from math import inf
@@ -17,10 +20,12 @@ from typing import Any, NamedTuple
 
 import trio
 
-from trio_extreme.errors import ProtocolError, TrioExtremeError
+from trio_extreme.engine.background import background_check
+from trio_extreme.errors import ProtocolError
 from trio_extreme.listeners.delivery import Delivery
 from trio_extreme.listeners.progress import Progress
 from trio_extreme.listeners.source import Source
+from trio_extreme.listeners.status import ListenerState
 from trio_extreme.model.events import Event
 from trio_extreme.model.notices import Notice
 from trio_extreme.model.values import ALL, Position
@@ -28,8 +33,11 @@ from trio_extreme.reading.catch_up import CatchUpSubscription
 
 LAG_INTERVAL = 1.0
 
-_WANTED_FOR = 150.0
-"""Seconds after a read of the status. Metrics are usually exported once a minute."""
+HALTED = (ListenerState.PAUSED, ListenerState.PATCHING, ListenerState.OFFLINE)
+"""The states in which a running listener handles no events."""
+
+_WANTED_FOR = 900.0
+"""Seconds after a read of the status. Some health checks run only every few minutes."""
 
 MAX_COUNTED = 100_000
 """The lag in the log at which counting stops: each event has to be read for it."""
@@ -52,46 +60,72 @@ class _Count(NamedTuple):
     handled_at_end: int
     #: That number holds for as long as this stays the same.
     epoch: object
+    #: In the log, the positions of the events that are left after the checkpoint `start`.
+    positions: deque[Position]
+    start: Any
 
 
 class Backlog:
     """Asks the server which events come after a listener's checkpoint. Any thread may read `count`."""
 
-    def __init__(self, source: Source) -> None:
+    def __init__(self, source: Source, is_held_up: Callable[[], bool]) -> None:
         self.count: _Count | None = None
         #: Any thread sets this when the application reads the status.
         self.was_read = False
         self._wanted_until = -inf
         self._source = source
+        self._is_held_up = is_held_up
 
     @property
     def is_wanted(self) -> bool:
-        """Whether the application reads the lag. Counting the events of the log means downloading them."""
+        """Whether all events of the log are to be counted."""
         if self.was_read:
-            self.was_read, self._wanted_until = False, trio.current_time() + _WANTED_FOR
-        return trio.current_time() < self._wanted_until
+            self.was_read = False
+            self._wanted_until = trio.current_time() + _WANTED_FOR
+        return trio.current_time() < self._wanted_until or self._is_held_up()
 
     async def refresh(self, checkpoint: Any, handled: int, epoch: object, *, enough: float = 1) -> None:
         """Ask the server, if there is one. Unless the lag is wanted, counting stops at `enough` events.
 
         Another `epoch` means that `handled` has not followed the checkpoint.
         """
+        if not self._source.conn.is_connected:
+            return
+        # The listener meets the same error when it continues.
+        with background_check("a listener's lag"):
+            known = await self._known_after(checkpoint, handled, epoch)
+            is_wanted = self.is_wanted
+            most = min(inf if is_wanted else enough, MAX_COUNTED) - len(known.positions)
+            if most > 0:
+                ahead = await self._source.look_ahead(known.end, inf if is_wanted else most)
+                known.positions.extend(ahead.positions)
+                known = known._replace(
+                    first=known.first or ahead.first, end=ahead.end, handled_at_end=known.handled_at_end + ahead.events
+                )
+            self.count = known
+
+    async def _known_after(self, checkpoint: Any, handled: int, epoch: object) -> _Count:
+        """Return the part of the last count that comes after a checkpoint, so that no event is counted again."""
         known = self.count
-        # The events of the log are counted, each of them once, unless the checkpoint has jumped or is past them.
-        if self._source.stream != ALL or known is None or known.epoch != epoch or checkpoint > known.end:
-            known = _Count(None, checkpoint, handled, epoch)
-        most = min(inf if self.is_wanted else enough, MAX_COUNTED) - (known.handled_at_end - handled)
-        if self._source.conn.is_connected and most > 0:
-            # The listener meets the same error when it continues.
-            with suppress(TrioExtremeError):
-                ahead = await self._source.look_ahead(known.end, inf if self.is_wanted else most)
-                self.count = _Count(known.first or ahead.first, ahead.end, known.handled_at_end + ahead.events, epoch)
+        if self._source.stream != ALL or known is None or not known.start <= checkpoint <= known.end:
+            return _Count(None, checkpoint, handled, epoch, deque(), checkpoint)
+        positions = known.positions
+        while positions and positions[0] <= checkpoint:
+            positions.popleft()
+        self.count = known = known._replace(start=checkpoint)
+        if known.epoch == epoch:
+            return known
+        first = await self._source.read_at(positions[0], require_master=False) if positions else None
+        if first is None and positions:
+            # The event was scavenged, and so may be others.
+            return _Count(None, checkpoint, handled, epoch, deque(), checkpoint)
+        return known._replace(first=first, handled_at_end=handled + len(positions), epoch=epoch)
 
 
 class Lag:
     """The lag of a listener without partitions. `measure` works in any thread."""
 
-    def __init__(self, source: Source, progress: Progress, delivery: Delivery) -> None:
+    def __init__(self, source: Source, progress: Progress, delivery: Delivery, is_held_up: Callable[[], bool]) -> None:
         #: The listener has delivered all it has received, and waits for its subscription.
         self.is_receiving = False
         #: Another replica works.
@@ -108,7 +142,7 @@ class Lag:
         self._last_read: Event | None = None
         # The number of events that were received, as `Progress.handled` counts.
         self._received = 0
-        self.backlog = Backlog(source)
+        self.backlog = Backlog(source, is_held_up)
         self._busy = trio.lowlevel.ParkingLot()
 
     def follow(self, subscription: CatchUpSubscription[Any] | None) -> None:
@@ -152,8 +186,10 @@ class Lag:
 
     async def _ask_server(self, jumps_before: int) -> None:
         progress = self._progress
-        # A standby has to know whether a checkpoint is overdue.
-        enough = progress.max_unstored if self.is_standby and progress.max_unstored < inf else 1
+        enough: float = self._source.page_size if self.is_standby else 1
+        if self.is_standby and progress.max_unstored < inf:
+            # A standby has to know whether a checkpoint is overdue.
+            enough = max(enough, progress.max_unstored)
         await self.backlog.refresh(self._handled, progress.handled, progress.jumps, enough=enough)
         count = self.backlog.count
         if self.is_standby and count is not None and count.first is None and count.epoch == jumps_before:
@@ -165,7 +201,7 @@ class Lag:
 
     async def _until_next_event(self, count: _Count) -> None:
         """Wait in a subscription, which costs nothing while it is idle, unlike a request each second."""
-        with suppress(TrioExtremeError):
+        with background_check("a standby's next event"):
             async with self._source.subscribe(after=max(count.end, self._handled)) as events:
                 self.is_quiet = True
                 while self.is_standby and count.epoch == self._progress.jumps:

@@ -26,7 +26,7 @@ from trio_extreme.listeners.dead_letters.monitor import LOOKING, Monitor
 from trio_extreme.listeners.dead_letters.queues import KeyQueues
 from trio_extreme.listeners.delivery import Delivery
 from trio_extreme.listeners.handlers import Handler, call_handler
-from trio_extreme.listeners.lag import Lag
+from trio_extreme.listeners.lag import HALTED, Lag
 from trio_extreme.listeners.progress import is_before
 from trio_extreme.listeners.reaching import Waiter
 from trio_extreme.listeners.resets import ResetWatch
@@ -79,8 +79,8 @@ class PlainRunner(Runner):
         self.has_all_stored = False
         self.rate = Rate()
         self._queues = queues
-        self._resets = ResetWatch(source, self.waits.who, partial(setattr, self.handler, "last_error"))
-        self.lag = Lag(source, self.progress, delivery)
+        self._resets = ResetWatch(source, self.waits.who, self.handler.note_error)
+        self.lag = Lag(source, self.progress, delivery, self._is_held_up)
         self.backlog, self._watch_lag = self.lag.backlog, self.lag.watch
         # `reached` has waited in vain for it to be started.
         self._is_observer = False
@@ -111,6 +111,9 @@ class PlainRunner(Runner):
             dead_letter_seconds=self.monitor.oldest_seconds,
         )
 
+    def _is_held_up(self) -> bool:
+        return self.control.state in HALTED or self.waits.stalled_since is not None
+
     def activities(self) -> dict[int, Activity]:
         handler = self.handler
         return {0: Activity(self.progress.checkpoint, self.lag.oldest, handler.last_error, bool(handler.retried))}
@@ -133,7 +136,7 @@ class PlainRunner(Runner):
         return super().holds_up(task, checkpoint) and not self.delivery.handles_later_event(task, checkpoint)
 
     def _prepare_patch(self, handle: Handler) -> Replay:
-        call = self.progress.handle_again if isinstance(self.progress, TransactionalProgress) else call_handler
+        call = self.progress.handle_patch if isinstance(self.progress, TransactionalProgress) else call_handler
         return partial(call, handle), self.progress.last_handled
 
     async def _reset(self, clear: Callable[[Any], Awaitable[object]]) -> None:
@@ -224,7 +227,8 @@ class PlainRunner(Runner):
             async with self._hold_when_free() if self._stands_by else self._hold(), self._leaving_if_cut_off():
                 # After a loss, the database may still keep the lock of our own old connection.
                 self._stands_by = self.standby or isinstance(self.progress, TransactionalProgress)
-                await self._work()
+                with self.handler.attempt():
+                    await self._work()
 
     @asynccontextmanager
     async def _leaving_if_cut_off(self) -> AsyncIterator[None]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, Awaitable, Callable
+from collections.abc import AsyncIterable, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from typing import Any, Literal, NamedTuple
@@ -38,6 +38,8 @@ class Ahead(NamedTuple):
     first: Event | None
     events: int
     end: Any
+    #: In the log, the position of each.
+    positions: Sequence[Position] = ()
 
 
 class Frontier(NamedTuple):
@@ -92,6 +94,11 @@ class Source:
             # A start that lies past an event leaves that event out.
             return at if self.start > at else Position(at.commit, at.prepare, inclusive=True)
         return self.start - 1 if isinstance(self.start, int) else None
+
+    @property
+    def page_size(self) -> int:
+        size: int = self._options["page_size"] or self.conn._engine.settings.page_size  # noqa: SLF001 - internal
+        return size
 
     @property
     def rebuilt(self) -> int | Position:
@@ -240,15 +247,19 @@ class Source:
 
     async def _look_ahead_in_log(self, after: Position, count: int) -> Ahead:
         head = await self.conn.head(credentials=self._credentials)
-        first, events, read, end = None, 0, 0, after
+        first = None
+        positions = []
+        read = 0
         async for event in self.conn.read_all(
             start=after, count=count, filter=self.filter, credentials=self._credentials
         ):
             read += 1
             if event.position > after:
-                first, events, end = first or event, events + 1, event.position
+                first = first or event
+                positions.append(event.position)
+        end = positions[-1] if positions else after
         # Events that the filter leaves out need not be searched again.
-        return Ahead(first, events, end if read == count else max(end, head))
+        return Ahead(first, len(positions), end if read == count else max(end, head), positions)
 
     async def _next_in_stream(self, after: int) -> tuple[Event | None, int]:
         """Return the first event after this number, if there is one, and the number of the last event."""

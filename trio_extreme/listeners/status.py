@@ -61,12 +61,13 @@ class ListenerStatus:
 
     - `place`: the checkpoint of the last handled event, or None
     - `end`: the checkpoint of the last existing event. For `$all`, it is known only if no event is left to handle
-    - `lag_events`: the number of events left to handle. For `$all`, events are counted only while the application keeps
-      reading the status, so the number can be too low. For `$all`, it is also None while the listener is catching up at
-      full speed
+    - `lag_events`: the number of events left to handle. For `$all`, all events are counted only while the listener is
+      paused or stalled, and for 15 minutes after each read of the status. Otherwise the number can be too low, although
+      a standby always counts up to one page. For `$all`, it is None while the listener is catching up at full speed
     - `lag_seconds`: the age of the oldest event left to handle, or 0 if there is none
-    - `last_error`: the last exception that the handler raised, the last `DatabaseUnavailable`, or a `CheckpointError`
-      that reports a full dead-letter queue or the reset of a projection
+    - `last_error`: the last exception that the handler or an overridden `EventTypes.decode` raised, the last
+      `DatabaseUnavailable`, or a `CheckpointError` that reports a full dead-letter queue, the reset of a projection, or
+      a failed function after a commit
     - `handled`, `errors`: the number of handled events and of failed handler calls since the listener was created
     - `per_second`: the number of events handled per second, averaged over the last ten seconds
     - `stalled_since`: the time in UTC at which the oldest current stall began, or None if there is no stall. A stall is

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from math import inf
 from typing import Any, cast
@@ -21,6 +21,7 @@ from trio_extreme.checkpoints.transactional import (
 )
 from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.handlers import STOP, call_handler
+from trio_extreme.listeners.hook_failures import HookFailures
 from trio_extreme.listeners.partitions.layouts import refuse_partitions
 from trio_extreme.listeners.progress import STORING, Progress, is_before
 from trio_extreme.listeners.reaching import SharedCall
@@ -44,6 +45,8 @@ class TransactionalProgress(Progress):
 
     def __init__(self, store: TransactionalCheckpoints[Any], name: str, stream: str, filter: Filter | None) -> None:
         super().__init__(store, name, stream, 1, inf, filter=filter)
+        #: None if every error of a hook that runs after the commit ends the listener.
+        self.hook_failures: HookFailures | None = None
         self._store = store
         # The checkpoint of a commit that got no answer. It may take effect even after the next `load`.
         self._in_doubt: int | Position | None = None
@@ -79,6 +82,11 @@ class TransactionalProgress(Progress):
         """Call a handler in a transaction that leaves the checkpoint where it is."""
         assert self.stored is not None
         return await self._transact(self.stored, handle, given)
+
+    async def handle_patch(self, handle: _Handle, given: Any) -> object:
+        """Like `handle_again`, but raise every error of a hook, because `on_error` does not apply to a patch."""
+        assert self.stored is not None
+        return await self._transact(self.stored, handle, given, is_patch=True)
 
     async def store(self) -> None:
         if self.checkpoint is not None and self.checkpoint != self.stored:
@@ -145,7 +153,7 @@ class TransactionalProgress(Progress):
                 raise CheckpointMoved.of(self.name, self._store)
 
     async def _transact(
-        self, checkpoint: int | Position, handle: _Handle, given: Any, *, is_first: bool = True
+        self, checkpoint: int | Position, handle: _Handle, given: Any, *, is_first: bool = True, is_patch: bool = False
     ) -> object:
         text = self._to_text(checkpoint)
         outcome: object = _NOT_RETURNED
@@ -153,7 +161,7 @@ class TransactionalProgress(Progress):
         self._transactions += 1
         self._in_transaction = True
         try:
-            async with self._store.transaction(self.name, self._stored_text, text) as db:
+            async with self._transaction(text, is_patch=is_patch) as db:
                 try:
                     outcome = await call_handler(handle, given, db)
                 except Exception as error:
@@ -166,7 +174,7 @@ class TransactionalProgress(Progress):
         except Exception as error:
             if is_first and isinstance(error, StalePlan):
                 self.on_retry(error)
-                return await self._transact(checkpoint, handle, given, is_first=False)  # noqa: ASYNC120 - it is retried
+                return await self._transact(checkpoint, handle, given, is_first=False, is_patch=is_patch)  # noqa: ASYNC120 - it is retried
             if isinstance(error, DatabaseUnavailable):
                 self._in_doubt = self._from_text(text)
             elif isinstance(error, AfterCommitError):
@@ -181,6 +189,12 @@ class TransactionalProgress(Progress):
             raise CheckpointError(msg) from handlers_error
         self.stored, self._stored_text = checkpoint, text
         return outcome
+
+    def _transaction(self, text: str, *, is_patch: bool) -> AbstractAsyncContextManager[Any]:
+        transaction = self._store.transaction(self.name, self._stored_text, text)
+        if self.hook_failures is None or is_patch:
+            return transaction
+        return self.hook_failures.tolerated_in(transaction, text)
 
     async def _explain(self, error: Exception, handled: Any) -> None:
         """Raise another error for one of the store, unless it fits. `handled` is what the failed commit had."""

@@ -29,6 +29,7 @@ from trio_extreme.listeners.partitions.layouts import hash_of
 from trio_extreme.listeners.progress import is_before
 from trio_extreme.listeners.source import Source
 from trio_extreme.listeners.transactions import TransactionalProgress
+from trio_extreme.listeners.undeclared import is_of_undeclared_type
 from trio_extreme.model.backoff import backoff
 from trio_extreme.model.events import Event
 from trio_extreme.operations.base import UNAVAILABLE
@@ -247,7 +248,8 @@ class KeyQueues:
                 if scope.cancelled_caught:
                     schedule.due, schedule.failures = before
                     break
-                failure = await (self._mark_gone(head) if event is None else self._retry(head, event))
+                with handler.attempt_of_dead_letter(schedule.failures - 1, has_failed=head.error is not None):
+                    failure = await (self._mark_gone(head) if event is None else self._retry(head, event))
             if failure is not None:
                 await self._note_failure(head, failure)
                 break
@@ -289,7 +291,7 @@ class KeyQueues:
 
     async def _note_failure(self, head: Row, error: Exception) -> None:
         self._handler.last_error = error
-        if (name := type(error).__name__) != head.error:
+        if (name := type(error).__name__) != head.error and not is_of_undeclared_type(error):
             await self._update(head._replace(error=name))
             msg = "%s keeps its dead letter %s/%d, whose retry raised %s"
             logger.error(msg, self._progress.waits.who, head.stream, head.number, name)

@@ -110,7 +110,7 @@ class PartitionedRunner(Runner):
                 await progresses[number].load(None)
             # A partition that is behind has not handled it for the first time.
             is_handled = event.checkpoint <= stored.checkpoints[number]
-            return await progresses[number].handle_again(handle, event) if is_handled else None
+            return await progresses[number].handle_patch(handle, event) if is_handled else None
 
         return handle_again, max(stored.checkpoints)
 

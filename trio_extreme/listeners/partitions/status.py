@@ -7,13 +7,14 @@ all partitions. The server is asked only where that is not enough.
 from __future__ import annotations
 
 from collections.abc import Callable
+from datetime import datetime
 from typing import Any
 
 import trio
 
 from trio_extreme.checkpoints.texts import BEFORE_FIRST
 from trio_extreme.listeners.control import Control
-from trio_extreme.listeners.lag import LAG_INTERVAL, Backlog, Measure, age_of
+from trio_extreme.listeners.lag import HALTED, LAG_INTERVAL, Backlog, Measure, age_of
 from trio_extreme.listeners.partitions.feeds import Feeds
 from trio_extreme.listeners.partitions.layouts import Layout, Stored
 from trio_extreme.listeners.partitions.options import Options
@@ -47,7 +48,7 @@ class View:
         self._amended: tuple[Stored | None, Stored | None] = None, None
         # The error that each worker had at the last sample.
         self._sampled: dict[Worker, Exception | None] = {}
-        self.backlog = Backlog(options.source)
+        self.backlog = Backlog(options.source, self._is_held_up)
 
     # --- how far they have come
 
@@ -128,6 +129,13 @@ class View:
         count = self.backlog.count
         return count is not None and count.handled_at_end > 0
 
+    def _is_held_up(self) -> bool:
+        return self._control.state in HALTED or self._stalled_since(list(self.workers.values())) is not None
+
+    def _stalled_since(self, workers: list[Worker]) -> datetime | None:
+        stalls = [self._waits.stalled_since, *(worker.progress.waits.stalled_since for worker in workers)]
+        return min(filter(None, stalls), default=None)
+
     async def watch_lag(self) -> None:
         """Ask the server each second for the events after the slowest partition, unless all keep up."""
         received = before = None
@@ -140,8 +148,8 @@ class View:
             if place is None or keeps_up or is_reading:
                 self.backlog.count = None
             else:
-                # Other replicas handle events too, so each new checkpoint needs a new count.
-                await self.backlog.refresh(place, 0, epoch=place)
+                # Other replicas handle events too, so the events that were handled here say nothing.
+                await self.backlog.refresh(place, 0, epoch=place, enough=1 if self.workers else self._source.page_size)
             received, before = live_position, place
 
     def _measure(self, place: Any, workers: list[Worker]) -> Measure:
@@ -165,7 +173,6 @@ class View:
         lag = self._measure(place, workers)
         states = {worker.state for worker in workers}
         handled = self._handled + sum(worker.progress.handled for worker in workers)
-        stalls = [self._waits.stalled_since, *(worker.progress.waits.stalled_since for worker in workers)]
         return ListenerStatus(
             state=self._source.unless_offline(
                 next((state for state in _WORST_FIRST if state in states), self._control.state)
@@ -178,7 +185,7 @@ class View:
             handled=handled,
             per_second=self._rate.per_second(handled),
             errors=self._errors + sum(worker.handler.errors for worker in workers),
-            stalled_since=min(filter(None, stalls), default=None),
+            stalled_since=self._stalled_since(workers),
             dead_letters=self._options.monitor.entries,
             dead_letter_seconds=self._options.monitor.oldest_seconds,
             partitions=tuple(

@@ -151,7 +151,8 @@ class Worker:
     async def run(self) -> None:
         self.task = trio.lowlevel.current_task()
         try:
-            await self._run()
+            with self.handler.attempt():
+                await self._run()
         finally:
             if self._queues is not None:
                 self._queues.release()
