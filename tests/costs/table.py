@@ -1,0 +1,28 @@
+"""The rows on the mock clock, and the costs that releases had."""
+
+import json
+from pathlib import Path
+
+import trio
+import trio.testing
+
+from tests.costs import listeners, reads
+
+ROWS = reads.ROWS | listeners.ROWS
+RECORD = Path(__file__).with_name("released.json")
+
+LONGEST = 3600
+"""Seconds on the mock clock after which a row counts as failed."""
+
+
+def measure(name):
+    async def run():
+        with trio.fail_after(LONGEST):
+            return await ROWS[name]()
+
+    return trio.run(run, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+def recorded():
+    """Return the costs by row, release and measure. A release that fails in a row has no costs there."""
+    return json.loads(RECORD.read_text("utf-8"))
