@@ -250,6 +250,10 @@ class PendingRequest(Generic[T]):
             self.expires = self.deadline
             self._move(QUEUED)
 
+    def extend(self, expires: float) -> None:
+        """Let the attempt last until this time, because its answer is arriving. The deadline of the call stays."""
+        self.expires = min(max(self.expires, expires), self.deadline)
+
     def set_deadline(self, deadline: float) -> None:
         """End the call at this time. A page that was requested ahead has no deadline until the reader needs it."""
         self.deadline = deadline

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from math import inf
-
 import trio
 
 from trio_extreme.engine.codec import Answer, Codec, EncodedCredentials
@@ -23,7 +21,6 @@ class PendingSubscription(PendingRequest[Confirmation]):
     """
 
     operation: Subscribe
-    max_losses = inf
     is_subscription = True
 
     def __init__(
@@ -39,6 +36,7 @@ class PendingSubscription(PendingRequest[Confirmation]):
     ) -> None:
         super().__init__(operation, credentials, deadline, limiter, codec)
         self.mailbox = mailbox
+        self.max_losses = operation.max_losses
         self.lasting = lasting
         #: Set when it has ended and is to be opened again.
         self.interrupted = trio.Event()

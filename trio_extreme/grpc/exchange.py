@@ -120,8 +120,7 @@ class Exchange:
 
     def extend_attempt(self) -> None:
         """Give the attempt its whole time again, because its answer is arriving. The deadline of the call stays."""
-        request, expires = self.request, trio.current_time() + self.session.settings.attempt_timeout
-        request.expires = min(max(request.expires, expires), request.deadline)
+        self.request.extend(trio.current_time() + self.session.settings.attempt_timeout)
 
     async def wait_for_stream(self, call: ClientCall) -> None:
         """Wait until a queued call has begun. That time does not count for the attempt: another would queue again."""

@@ -267,12 +267,15 @@ async def _wait_for_page(
         if cursor.follows and read.call is None:
             # Behind a proxy, this page may come from a new server. Noticed later, that would look like another restart.
             await exchange.session.watch.confirm()
+    settings = exchange.session.settings
+    # A search that is still going on must be reported before the request times out.
+    patience = min(PATIENCE, settings.attempt_timeout / 2, settings.operation_timeout / 2)
     while True:
         await read.prepare(exchange, count, max_bytes, left)
         if exchange.session.channel.is_congested and read.call is not None and not read.call.stream_id:
             await exchange.wait_for_stream(read.call)
         received = read.bytes_received
-        with trio.move_on_after(PATIENCE) as waiting:
+        with trio.move_on_after(patience) as waiting:
             await read.fill(exchange, count, max_bytes, left)
         if not waiting.cancelled_caught or (cursor is not None and (read.bodies or may_be_empty)):
             return count, MAX_NUMBER if cursor is None else max_bytes

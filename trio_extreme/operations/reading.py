@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from math import inf
 from typing import NamedTuple, Protocol, TypeVar
 
 from trio_extreme.errors import AccessDenied, BadRequest, ServerError
@@ -119,6 +120,10 @@ class ReadPage(Operation[T]):
     cursor: Cursor | None = None
     #: The mean bytes of the events that its reader has got so far; 0 if there were none.
     event_size = 0.0
+    #: The part of the examined events that is expected to match the server's filter.
+    matching_part = 1.0
+    #: The number of events up to the end of its stream, if the previous page has told.
+    events_left: float = inf
 
 
 class ReadStream(ReadPage[StreamPage]):

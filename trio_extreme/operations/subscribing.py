@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from math import inf
 from typing import NamedTuple
 
 from trio_extreme.errors import AccessDenied, DropReason, ServerError, StreamDeleted, SubscriptionDropped
@@ -49,6 +50,8 @@ class Subscribe(Operation[Confirmation]):
     pushes_early = False
     #: Refusals that may pass, so that a subscription that was open before should be retried.
     temporary_refusals: tuple[type[ServerError], ...] = ()
+    #: How many sessions in a row may end before the confirmation. After that, opening raises `ConnectionLost`.
+    max_losses = inf
     #: Asks for the events after this number or position instead. Only some transports can: the confirmation tells.
     after: int | Position | None = None
 

@@ -15,7 +15,7 @@ from typing import Any
 import trio
 
 from trio_extreme.engine.mailbox import Mark
-from trio_extreme.errors import InvalidArgument, Unsupported
+from trio_extreme.errors import ConnectionLost, InvalidArgument, Unsupported
 from trio_extreme.model.events import LogEvent, Positioned
 from trio_extreme.model.notices import CaughtUp, Checkpoint
 from trio_extreme.model.values import Position
@@ -25,8 +25,12 @@ from trio_extreme.operations.reading import LogPage
 from trio_extreme.operations.subscribing import Subscribe
 from trio_extreme.reading.catch_up import CatchUpSubscription
 from trio_extreme.reading.catch_up_position import FilteredCatchUpPosition
-from trio_extreme.reading.paging import LogPager
+from trio_extreme.reading.paging import MAX_READER_LOSSES, LogPager
 from trio_extreme.reading.readers import LogReader
+
+_LEAST_EXPECTED = 1 / 3
+"""The least part of the examined events that is expected to match. The budget for large pages is a third of what
+servers tolerate, so they keep the connection even if all events suddenly match."""
 
 
 class FilteredPager(LogPager):
@@ -36,8 +40,18 @@ class FilteredPager(LogPager):
     on how many events the caller still wants.
     """
 
+    _sent_part = 1.0
+
     def _learn(self, page: LogPage) -> None:
-        self._sizer.learn(len(page.events) + page.dropped, page.size, page.unmatched - page.dropped)
+        sent = len(page.events) + page.dropped
+        unsent = page.unmatched - page.dropped
+        self._sizer.learn(sent, page.size, unsent)
+        if sent or unsent:
+            self._sent_part = sent / (sent + unsent)
+
+    def _add_expectations(self, operation: Any) -> None:
+        super()._add_expectations(operation)
+        operation.matching_part = max(_LEAST_EXPECTED, self._sent_part)
 
     def _sends_filter(self) -> bool:
         return bool(self._support.known)
@@ -109,6 +123,12 @@ class FilteredSubscription(CatchUpSubscription[LogEvent]):
         self._is_dense = self._is_dense and bool(page.events) and not page.is_end
         self._report_checkpoint(CHECKPOINT_INTERVAL)
 
+    def _go_live(self) -> None:
+        assert self._mailbox is not None
+        # Its events are dropped, and the next subscription could end as early. Pages can be made smaller.
+        self._is_dense |= self._mailbox.ended and self._mailbox.events > 0
+        super()._go_live()
+
     def _fall_behind(self) -> None:
         self._is_dense = True
         super()._fall_behind()
@@ -128,8 +148,15 @@ class FilteredSubscription(CatchUpSubscription[LogEvent]):
             await super()._subscribe(operation)
             return
         position.local_filter = None
+        filtered = SubscribeFiltered(position.filter, resolve_links=position.requests.resolve_links)
+        if support.searches:
+            filtered.max_losses = MAX_READER_LOSSES
         try:
-            await super()._subscribe(SubscribeFiltered(position.filter, resolve_links=position.requests.resolve_links))
+            await super()._subscribe(filtered)
+        except ConnectionLost:
+            # The stored events may have come first, and ended each session. Pages can be made smaller.
+            self._is_dense = True
+            self._reset()
         except Unsupported as error:
             if error.feature == INDEXES.name:
                 raise

@@ -12,13 +12,13 @@ from trio.lowlevel import cancel_shielded_checkpoint
 
 from trio_extreme.engine.failures import Interrupted
 from trio_extreme.engine.filter_support import FilterSupport
-from trio_extreme.engine.page_sizes import PAGE_BYTES, PageSizer
+from trio_extreme.engine.page_sizes import FIRST_PAGE, GROWTH, PAGE_BYTES, PageSizer
 from trio_extreme.engine.pending import PendingRequest
 from trio_extreme.engine.requests import RequestManager
 from trio_extreme.errors import ConnectionLost, FrameTooLarge, StreamNotFound, Unsupported
 from trio_extreme.model.values import Credentials, Position
 from trio_extreme.operations.base import INDEXES
-from trio_extreme.operations.reading import Cursor, ReadPage
+from trio_extreme.operations.reading import Cursor, ReadPage, StreamPage
 
 MakeRequest: TypeAlias = Callable[..., ReadPage[Any]]
 """Makes the request for a page from its start and its size. In `$all` it also takes `by_server`: who filters."""
@@ -55,6 +55,9 @@ class Pager:
         # The number of pages in a row that had no events, although they were not the last.
         self._empty_pages = 0
         self._server = 0
+        # The number of the stream's last event, by the previous page. None if that is unknown, or may be outdated.
+        self._last_number: int | None = None
+        self._was_at_end = False
 
     def __del__(self) -> None:
         if self._trio is not None and (self._ahead is not None or self.cursor.read is not None):
@@ -74,23 +77,33 @@ class Pager:
             except Interrupted as lost:
                 if not self._shrink():
                     losses += lost.died
-                    if losses >= self.max_losses:
-                        msg = (
-                            f"{lost}. {losses} connections in a row were lost while this event was requested. If it "
-                            "has more than 10 MiB, read it on a connection of its own: some servers (4.1 to 20.10) "
-                            "close a connection on which that much waits to be sent"
-                        )
-                        raise ConnectionLost(msg) from lost.__cause__
+                    self._check_losses(losses, lost)
+                if lost.died:
+                    # A read that stays open goes by this size. It keeps its events unless its session ends.
+                    self.cursor.page_size = self._sizer.count
             except StreamNotFound:
                 self._sizer.learn(0, 0)
                 raise
             else:
                 self._learn(page)
+                self._was_at_end = page.is_end
+                if self.cursor.page_size < self._page_size:
+                    self.cursor.page_size = min(self._page_size, self.cursor.page_size * GROWTH)
                 return page
+
+    def _check_losses(self, losses: int, lost: Interrupted) -> None:
+        if losses >= self.max_losses:
+            msg = (
+                f"{lost}. {losses} connections in a row were lost while this event was requested. If it has more than "
+                "10 MiB, read it on a connection of its own: some servers (4.1 to 20.10) close a connection on which "
+                "that much waits to be sent"
+            )
+            raise ConnectionLost(msg) from lost.__cause__
 
     def _shrink(self) -> bool:
         """Make the next page smaller than the one that did not arrive. Return False if it cannot be."""
         self._empty_pages = 0
+        self._last_number = None
         return self._sizer.shrink(self._requested)
 
     def _learn(self, page: Any) -> None:
@@ -98,6 +111,7 @@ class Pager:
         count = len(page.events)
         self._empty_pages = 0 if count or page.is_end else self._empty_pages + 1
         self._sizer.learn(count, page.size)
+        self._last_number = None if page.is_end or page.__class__ is not StreamPage else page.last_number
 
     def _operation(self, start: int | Position, count: int) -> ReadPage[Any]:
         return self._request(start, count)
@@ -110,12 +124,23 @@ class Pager:
             return min(self._empty_pages, self._page_size)
         return count
 
+    def _add_expectations(self, operation: Any) -> None:
+        """Tell the transport what is known about the size of the response."""
+        operation.event_size = self._sizer.mean_sent
+        if self._last_number is not None:
+            left = operation.start + 1 if operation.backwards else self._last_number + 1 - operation.start
+            if left > 0:
+                operation.events_left = left
+
     def _next_operation(self, start: int | Position, limit: int) -> ReadPage[Any]:
         self._trio = self._trio or trio.lowlevel.current_trio_token()
         self._requested = self._examines(limit)
+        if self._was_at_end:
+            # Usually few events have been written since, and a large page would wait for room that it does not need.
+            self._requested = min(self._requested, FIRST_PAGE)
         operation = self._operation(start, self._requested)
         operation.cursor, self.cursor.left = self.cursor, limit
-        operation.event_size = self._sizer.mean_sent
+        self._add_expectations(operation)
         return operation
 
     async def _fetch(self, start: int | Position, deadline: float, limit: int) -> Any:

@@ -27,6 +27,7 @@ from trio_extreme.operations.persistent import Settlement
 from trio_extreme.operations.writing import Append
 from trio_extreme.tcp.batch import PendingFrames
 from trio_extreme.tcp.groups import encode_settlements
+from trio_extreme.tcp.link_speed import LinkSpeed
 from trio_extreme.tcp.node import Identify
 from trio_extreme.tcp.outbox import BATCH_SIZE, Outbox
 from trio_extreme.tcp.page_budget import PageBudget
@@ -73,8 +74,10 @@ class TcpSession(Session):
         numbers = map(partial(int.to_bytes, length=8, byteorder="little"), count(1))
         self._correlations = map(self._prefix.__add__, numbers)
         self._next_correlation = self._correlations.__next__
-        self._pages = PageBudget(self._send_page, self._ask_for_sign_of_life)
+        self._link = LinkSpeed()
+        self._pages = PageBudget(self._link, self._send_page, self._ask_for_sign_of_life)
         self._last_received = trio.current_time()
+        self._last_chunk_at = self._last_received
         # Bytes of an unfinished frame since the last sign of life.
         self._partial_bytes = 0
         self._first_bytes = b""
@@ -215,18 +218,25 @@ class TcpSession(Session):
         except (trio.BrokenResourceError, trio.ClosedResourceError, OSError) as error:
             self.end(self._lost(f"it broke ({_reason(error)})", error))
 
-    def _received(self, chunk: bytes) -> None:  # noqa: C901 - the hot path, where calls cost
+    def _received(self, chunk: bytes) -> None:  # noqa: C901, PLR0912 - the hot path, where calls cost
         if len(self._first_bytes) < _SIGNATURE_SIZE:
             self._first_bytes += chunk[:_SIGNATURE_SIZE]
-        self._counters.bytes_received += len(chunk)
+        size = len(chunk)
+        self._counters.bytes_received += size
+        now = trio.current_time()
+        if self._buffer.buffered and self._link.note_transfer(size, now - self._last_chunk_at, now):
+            self._pages.note_arriving(self._buffer.unfinished_correlation, now + self.settings.attempt_timeout)
+        elif now > self._link.expires:
+            self._link.forget()
+        self._last_chunk_at = now
         batches = self._buffer.feed_batches(chunk)
         # Any byte is a sign of life, but not for ever. If a length arrives damaged, everything that follows is taken
         # for the rest of that frame, answers to heartbeats too: the connection would live for days without an answer.
         begins = not self._partial_bytes
-        self._partial_bytes += len(chunk)
+        self._partial_bytes += size
         is_much = self._partial_bytes >= _SIGN_OF_LIFE
         if batches or begins or is_much:
-            self._last_received = trio.current_time()
+            self._last_received = now
         if is_much and self._last_received >= self._pages.heartbeat_due:
             self._pages.send_heartbeat()
         if batches or is_much:

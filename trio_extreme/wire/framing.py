@@ -115,6 +115,13 @@ class FrameBuffer:
                 raise
         return batches
 
+    @property
+    def unfinished_correlation(self) -> bytes:
+        """The correlation id of the frame that is arriving, as far as it has arrived."""
+        # Small chunks are joined, so two parts hold the head.
+        head = b"".join(part[:_HEAD_SIZE] for part in self._parts[:2])
+        return head[_HEAD_SIZE - len(NO_CORRELATION) : _HEAD_SIZE]
+
     def check(self) -> None:
         """Raise the error in the bytes after the frames that were returned last."""
         if self._error is not None:

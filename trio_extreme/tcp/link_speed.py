@@ -1,0 +1,47 @@
+"""Measures how many bytes per second the link to the server carries.
+
+The time of a whole request says little, because it includes the round trip and the server's work. But once a frame has
+begun to arrive, the server has all of it, and the rest takes as long as the link needs. So only that time is measured.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+_SAMPLE_SECONDS = 0.1
+"""The transfer time that makes a measurement. A shorter one would depend on single packets."""
+
+_SAMPLE_BYTES = 1024 * 1024
+"""The bytes that make a measurement on a link that is too fast to need that time."""
+
+_LIFETIME = 5.0
+"""Seconds for which a measurement holds. Frames that arrive in one piece bring no new one."""
+
+
+class LinkSpeed:
+    """The speed of one session's link."""
+
+    def __init__(self) -> None:
+        #: Bytes per second. It is infinite unless a recent measurement says otherwise.
+        self.rate = inf
+        #: The time after which `forget` is due.
+        self.expires = inf
+        self._bytes = 0
+        self._seconds = 0.0
+
+    def note_transfer(self, size: int, seconds: float, now: float) -> bool:
+        """Note that this many more bytes of a frame have taken this long. Return whether there is a new `rate`."""
+        self._bytes += size
+        self._seconds += seconds
+        # If the bytes of a whole second have come sooner, the link has become faster.
+        if self._seconds < _SAMPLE_SECONDS and self._bytes < _SAMPLE_BYTES and self._bytes < self.rate:
+            return False
+        self.rate = self._bytes / self._seconds if self._seconds else inf
+        self.expires = now + _LIFETIME
+        self._bytes = 0
+        self._seconds = 0.0
+        return True
+
+    def forget(self) -> None:
+        self.rate = inf
+        self.expires = inf
