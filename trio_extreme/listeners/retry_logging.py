@@ -6,6 +6,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from math import inf
 from traceback import format_tb
+from types import TracebackType
 from typing import TypeVar
 
 import trio
@@ -109,10 +110,19 @@ def _traceback(error: BaseException) -> str:
     parts: list[str] = []
     each: BaseException | None = error
     while each is not None and len(parts) < _MAX_CHAIN:
-        frames = "".join(format_tb(each.__traceback__))
+        frames = "".join(format_tb(_without_own_frames(each.__traceback__)))
         parts.append(f"Traceback (most recent call last):\n{frames}{type(each).__name__}")
         if isinstance(each, BaseExceptionGroup):
             each = each.exceptions[0]
         else:
             each = each.__cause__ if each.__suppress_context__ else each.__context__
     return "\n\nThat led to:\n\n".join(reversed(parts))
+
+
+def _without_own_frames(traceback: TracebackType | None) -> TracebackType | None:
+    """Leave out the listener's calls that lead to the handler. They differ between the first attempt and a retry."""
+    while traceback is not None and traceback.tb_next is not None:
+        if not traceback.tb_frame.f_globals.get("__name__", "").startswith(f"{__package__}."):
+            break
+        traceback = traceback.tb_next
+    return traceback
