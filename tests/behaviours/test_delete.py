@@ -1,6 +1,7 @@
 """Deleting, softly and for ever, every kind of stream."""
 
 import pytest
+import trio
 
 from tests.behaviours.consuming import read_numbers
 from tests.support.helpers import new_events
@@ -26,6 +27,8 @@ async def test_a_soft_delete_hides_the_stream_and_can_be_repeated(conn, three_ev
 @pytest.mark.server
 async def test_a_recreated_stream_can_be_deleted_again(conn, soft_deleted):
     await conn.append(unique("people"), new_events(2))
+    # On a server, the stream can read as missing for another moment.
+    await trio.sleep(1)
     assert await read_numbers(conn) == [3, 4]
     await conn.delete_stream(unique("people"), expected=ANY)
     await assert_missing(conn)

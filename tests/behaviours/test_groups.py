@@ -354,12 +354,14 @@ async def test_a_poison_event_is_retried_parked_and_replayed(node, conn):
 
 
 @pytest.mark.server
-async def test_checkpoint_after_time_zero_disables_timed_checkpoints(conn):
-    await create(conn, 3, checkpoint_after_time=0.0)
+async def test_checkpoint_after_time_zero_disables_timed_checkpoints(conn, version):
+    """3.9 takes it literally, and writes a checkpoint at once."""
+    await create(conn, 3, checkpoint_after_time=0.0, checkpoint_min_count=1)
     async with consume(conn) as events:
         await events.ack(*[await next_item(events) for _ in range(3)])
         await trio.sleep(10)
-    assert await conn.last_number(stream_of_group("checkpoint")) is None
+    is_written = await conn.last_number(stream_of_group("checkpoint")) is not None
+    assert is_written == version.startswith("3.")
 
 
 # --- categories

@@ -1,6 +1,7 @@
 """Stream metadata and rights, by typed calls, against the node."""
 
 from datetime import timedelta
+from functools import partial
 
 import pytest
 import trio
@@ -78,18 +79,20 @@ async def test_max_age_hides_old_events(autojump_clock):
 # --- streams that were deleted
 
 
+@pytest.mark.parametrize("had_metadata", [False, True])
 @pytest.mark.server
-async def test_metadata_of_a_hard_deleted_stream_raises(conn):
+async def test_metadata_of_a_hard_deleted_stream_raises(conn, had_metadata):
     await conn.append(unique("persona"), new_events(1))
-    await conn.set_metadata(unique("persona"), StreamMetadata(max_count=2))
+    attempts = [conn.get_metadata, partial(conn.update_metadata, max_count=3)]
+    if had_metadata:
+        # Servers then accept a write without a read before it, until they restart.
+        await conn.set_metadata(unique("persona"), StreamMetadata(max_count=2))
+    else:
+        attempts.append(lambda stream: conn.set_metadata(stream, StreamMetadata()))
     await conn.delete_stream(unique("persona"), expected=ANY, hard=True)
-    for attempt in (
-        conn.get_metadata(unique("persona")),
-        conn.set_metadata(unique("persona"), StreamMetadata()),
-        conn.update_metadata(unique("persona"), max_count=3),
-    ):
+    for attempt in attempts:
         with pytest.raises(StreamDeleted) as info:
-            await attempt
+            await attempt(unique("persona"))
         assert info.value.stream == unique("persona")
 
 

@@ -21,7 +21,7 @@ from tests.behaviours.consuming import (
 from tests.support.helpers import new_events
 from tests.support.peer import Call
 from tests.support.server import unique
-from trio_extreme import ANY, END, AccessDenied, CaughtUp, Credentials, Event, FrameTooLarge, NewEvent
+from trio_extreme import ANY, END, AccessDenied, CaughtUp, Credentials, Event, FrameTooLarge, NewEvent, StreamDeleted
 
 # --- links
 
@@ -83,13 +83,17 @@ async def test_a_link_to_a_tombstone_does_not_end_a_subscription(conn):
 
 
 @pytest.mark.server
-async def test_an_event_with_the_type_of_a_tombstone_is_delivered(conn):
-    """Any event can have this type. Only the event number marks a tombstone."""
+async def test_an_event_with_the_type_of_a_tombstone_is_delivered(conn, node):
+    """Any event can have this type. Over gRPC, servers then end the subscription as if the stream were deleted."""
     async with conn.subscribe(unique("people")) as events, conn.subscribe_live(unique("people")) as live:
         await take_until_caught_up(events)
-        for number in range(3):
+        for number in range(1 if node.settings.grpc else 3):
             await conn.append(unique("people"), NewEvent("$streamDeleted"))
             assert await take(events, 1) == await take(live, 1) == [number]
+        if node.settings.grpc:
+            for each in (events, live):
+                with pytest.raises(StreamDeleted):
+                    await take(each, 1)
 
 
 # --- truncated
@@ -135,12 +139,13 @@ async def test_max_count_one_does_not_stall_a_subscription(node):
 
 
 @pytest.mark.server
-async def test_a_truncation_past_the_end_hides_new_events_too(conn, three_events):
+async def test_a_truncation_past_the_end_hides_new_events_too(conn, node, three_events):
+    """Over gRPC, servers push them all the same."""
     await conn.append("$$" + unique("people"), NewEvent.json("$metadata", {"$tb": 10}))
     async with conn.subscribe(unique("people")) as events, conn.subscribe(unique("people"), after=1) as later:
         assert await take_items(events, 1) == await take_items(later, 1) == [CaughtUp()]
         await conn.append(unique("people"), new_events(10))
-        assert await take(events, 3) == await take(later, 3) == [10, 11, 12]
+        assert await take(events, 3) == await take(later, 3) == ([3, 4, 5] if node.settings.grpc else [10, 11, 12])
 
 
 # --- rights

@@ -74,3 +74,12 @@ async def test_gossip_during_a_partition_matches_the_recordings(version, role, a
         await trio.sleep(1800)
         later = recorded("isolated-follower-for-long" if role == "follower" else "isolated-leader-itself", "26.1")
         assert states_in(await gossip(node)) == states_in(later)
+
+
+@pytest.mark.parametrize("version", ["23.10", "26.1"])
+async def test_a_follower_that_is_cut_off_with_its_leader_matches_the_recordings(version, autojump_clock):
+    async with open_cluster(5, port=None, version=version) as cluster:
+        follower = cluster.replicas[0]
+        cluster.isolate(cluster.master, follower)
+        await trio.sleep(20)
+        assert states_in(await gossip(follower)) == states_in(recorded("isolated-pair-itself", version))

@@ -56,7 +56,7 @@ UNMATCHED = {
         r"redaction|shutdown|resignnode|truncateparked",
         (
             "the node has no chunk files to redact; "
-            "faults stop it and change leaders; and no recording shows how parked events are truncated"
+            "faults stop it and change leaders; and it truncates parked events only as 26.2, because 26.1.0 cannot"
         ),
     ),
     "starting": (r"Users/Details", "an insecure server never answers, and the node lists its users"),

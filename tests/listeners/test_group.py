@@ -182,7 +182,10 @@ async def test_stop_does_not_wait_for_a_retry(conn):
 
 @pytest.mark.server
 async def test_cancelling_acks_no_unfinished_event(conn):
-    await run_for(listen(conn, Seen(seconds=lambda _: 2), concurrency=2), 3)
+    seen = Seen(seconds=lambda _: 2)
+    async with running(listen(conn, seen, concurrency=2)):
+        await seen.wait_for(2)
+        await trio.sleep(1)
     assert await remaining(conn) == list(range(2, JOBS))
 
 

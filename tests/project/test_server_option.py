@@ -81,6 +81,15 @@ def test_all_tests_pass_twice_on_the_same_data(tmp_path, version, tls):
     check_two_runs(tmp_path, version, "-n", "6", *folders, tls=tls, at_least=300)
 
 
+@pytest.mark.parametrize(("version", "found"), [("3.9.4", "3.9"), ("4.1.1", "4.0 or later"), ("26.2", "26.2.0")])
+def test_the_tests_are_told_the_version(tmp_path, version, found):
+    names = "test_a_soft_delete_drops_the_metadata or test_a_wrong_expected_version_writes_nothing"
+    with serving(tmp_path, version, tls=False) as url:
+        result = run_tests(url, "-v", "tests/behaviours", "-k", names)
+    assert f"server: version {found}" in result.stdout
+    assert "2 passed" in result.stdout
+
+
 def test_a_wrong_password_ends_the_run_at_once_and_is_not_shown(tmp_path):
     with serving(tmp_path, "23.10", tls=False) as url:
         result = run_tests(url.replace("changeit", "sesame"), "tests/behaviours/test_append.py")

@@ -3,15 +3,20 @@
 Without the option, they run on the embedded node like all others. CONTRIBUTING.md has the rules for these tests.
 """
 
+import json
 from types import SimpleNamespace
+from uuid import uuid4
 
 import pytest
 import trio
 
 from tests.support.server import unique_names
-from trio_extreme import Settings, TrioExtremeError, open_connection
+from trio_extreme import NewEvent, Settings, TrioExtremeError, WrongExpectedVersion, open_admin, open_connection
+from trio_extreme.admin.operation import Operation
+from trio_extreme.admin.requests import AdminRequest
 
 SETTINGS = pytest.StashKey[Settings]()
+VERSION = pytest.StashKey[str]()
 
 
 def pytest_addoption(parser):
@@ -23,8 +28,7 @@ def pytest_configure(config):
         return
     try:
         settings = config.stash[SETTINGS] = Settings.from_url(url)
-        if not hasattr(config, "workerinput"):
-            trio.run(check_permissions, settings)
+        config.stash[VERSION] = trio.run(inspect_server, settings)
     except TrioExtremeError as error:
         msg = f"--server needs the URL of a running server, with the login of an administrator: {error}"
         raise pytest.UsageError(msg) from None
@@ -32,9 +36,29 @@ def pytest_configure(config):
     config.option.markexpr = "server and not faces"
 
 
-async def check_permissions(settings):
+def pytest_report_header(config):
+    return [f"server: version {config.stash[VERSION]}"] if VERSION in config.stash else []
+
+
+async def inspect_server(settings):
+    """Check the user's permissions, and return the server's version."""
     async with open_connection(settings.replace(first_attempts=3)) as conn:
         await conn.head()
+        if settings.grpc:
+            return await ask_web_interface(settings)
+        # The TCP protocol has no version number. Only 3.9 omits the stream's last number from this error.
+        with pytest.raises(WrongExpectedVersion) as info:
+            await conn.append(f"test_{uuid4().hex}", NewEvent("NeverWritten"), expected=1)
+        return "3.9" if info.value.actual is None else "4.0 or later"
+
+
+async def ask_web_interface(settings):
+    async def ask(web):
+        return json.loads((await web.exchange("GET", "/info")).body)["esVersion"]
+
+    request = AdminRequest("asking for the server's version", "GET", "/info")
+    async with open_admin(settings) as admin:
+        return await admin._sender.send(Operation(request, ask, lambda grpc: ask(grpc.web)), None)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -43,7 +67,7 @@ def pytest_generate_tests(metafunc):
     test = metafunc.definition
     if SETTINGS in metafunc.config.stash and test.get_closest_marker("server"):
         test.own_markers[:] = [mark for mark in test.own_markers if mark.args[:1] != ("version",)]
-        test.add_marker(pytest.mark.parametrize("version", ["server"]))
+        test.add_marker(pytest.mark.parametrize("version", [metafunc.config.stash[VERSION]]))
 
 
 @pytest.fixture(autouse=True)

@@ -136,6 +136,7 @@ class Faults:
         self._starting = self._lasting("not_ready", partial(service.set_ready, ready=True))
         self._next_startup: Callable[[], None] | None = None
         self._delay = self._lasting("delay", partial(injector.set_delay, 0))
+        self._recreation = self._lasting("delay_recreation", self._end_recreations)
         self._is_stopping = False
         service.groups.is_unconfirmed = injector.is_late
 
@@ -449,12 +450,42 @@ class Faults:
 
         self._injector.add(Rule(commands, count, hit))
 
+    # Streams
+
+    def delay_recreation(self, seconds: float = 0.04, *, skipped: range = range(0)) -> Lasting:
+        """Let a soft-deleted stream read as missing for `seconds` after an append has recreated it, as servers do.
+
+        Subscriptions to the stream do not get the events of that append whose indexes are in `skipped`, as happens on
+        26.1. The fault applies to every such append until it is ended.
+        """
+        _check_seconds(seconds)
+        _check(isinstance(skipped, range), f"skipped: must be a range of indexes, such as range(30), not {skipped!r}")
+        store = self._service.store
+
+        def hide(stream: str, first: int) -> None:
+            self._record("delay_recreation", f"hit: {stream!r}")
+            numbers = range(first + skipped.start, first + skipped.stop, skipped.step)
+            store.recreating[stream] = numbers
+            self._scheduler.after(seconds, partial(show, stream, numbers))
+
+        def show(stream: str, numbers: range) -> None:
+            # The stream may have been recreated again since.
+            if store.recreating.get(stream) is numbers:
+                del store.recreating[stream]
+
+        store.on_recreated = hide
+        return self._recreation.begin(f"{seconds:g} s, skipping {len(skipped)} events", None)
+
+    def _end_recreations(self) -> None:
+        self._service.store.on_recreated = None
+        self._service.store.recreating.clear()
+
     # All faults
 
     def clear(self) -> None:
         """End all active and waiting faults, and send delayed frames at once."""
         self._service.startup = self._next_startup = None
-        for fault in (self._pause, self._refusal, self._down, self._delay, self._starting):
+        for fault in (self._pause, self._refusal, self._down, self._delay, self._starting, self._recreation):
             fault.end()
         self._injector.clear()
 

@@ -439,8 +439,9 @@ async def open_node(
 ) -> AsyncIterator[Node]:
     """Run a node in this process that answers like a real server of `version`.
 
-    `version` is one of `VERSIONS`, or "26.1", which speaks only gRPC. With `path`, events are stored in an SQLite file,
-    created if necessary, and acknowledged writes survive a crash or power cut. Otherwise they are in memory.
+    `version` is one of `VERSIONS`, or "26.1" or "26.2", which serve only gRPC. With `path`, events are stored in an
+    SQLite file, created if necessary, and acknowledged writes survive a crash or power cut. Otherwise they are in
+    memory.
 
     The node listens on `port` of `host`; 0 picks a free port. With `port=None` it opens no sockets, and clients use
     `connect=node.connect`, which works under a mock clock. The web interface is on `http_port`; 0 picks a free port,

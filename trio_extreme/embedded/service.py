@@ -284,6 +284,8 @@ class Service:
 
     def _looks_up_rights(self, identity: Identity | None) -> bool:
         """Return whether servers look up this user's rights for each request on its own, which loses their order."""
+        if self.store.version.reorders_streams:
+            return True
         is_admin = identity is not None and ADMINS in identity.roles
         return self.store.version.checks_access_first and not (is_admin or self.is_insecure)
 

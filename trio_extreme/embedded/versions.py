@@ -162,9 +162,11 @@ class ServerVersion(FormerNames):
     sends_impossible_checkpoint: Annotated[bool, SEEN] = False
     #: 25.1: an atomic append that repeats the ids of only some streams fails with an internal error.
     fails_at_partial_repeats: Annotated[bool, SEEN] = False
-    #: 26.2: seconds from the signal to stop until GOAWAY. Open streaming calls are cancelled, and new ones are denied.
+    #: A prerelease of 26.2: seconds from the signal to stop until GOAWAY. Open streaming calls are cancelled,
+    #: and new ones are denied.
     denies_at_stop_for: Annotated[float, SEEN] = 0.0
-    #: 26.2: seconds for which a replay of parked events runs. Another replay of that group is refused meanwhile.
+    #: A prerelease of 26.2: seconds for which a replay of parked events runs. Another replay of that group
+    #: is refused meanwhile.
     refuses_replays_for: Annotated[float, SEEN] = 0.0
 
     # Writing: sections 3.1 to 3.3
@@ -180,6 +182,9 @@ class ServerVersion(FormerNames):
     deletes_missing_streams: Annotated[bool, "delete_soft"] = True
     #: An append without events that expects ANY or NO_STREAM succeeds on a deleted stream, even a hard-deleted one.
     empty_appends_ignore_deletes: Annotated[bool, SEEN] = False
+    #: The rights for each change are checked in a thread that its stream's name selects, even for an administrator. So
+    #: changes of different streams lose their order.
+    reorders_streams: Annotated[bool, SEEN] = True
     #: The size limit of an event ignores its metadata and type.
     counts_data_only: Annotated[bool, SOURCES] = False
     #: Live events are usually pushed before their append is answered.
@@ -233,10 +238,14 @@ class ServerVersion(FormerNames):
     ignores_early_joins: Annotated[bool, SOURCES] = True
     #: A replay drops parked events that are gone, instead of delivering their links.
     drops_dead_replays: Annotated[bool, SEEN] = False
+    #: Parked events can be discarded without a replay, over gRPC.
+    truncates_parked: Annotated[bool, SEEN] = False
     #: A replay before anything was parked blocks all later replays.
     stalls_after_empty_replay: Annotated[bool, "http_groups"] = True
     writes_checkpoints_as_text: Annotated[bool, "persistent_consume"] = False
     refuses_empty_acks: Annotated[bool, SOURCES] = True
+    #: A `checkpoint_after_time` of 0 means at once, instead of never.
+    checkpoints_at_once_for_0: Annotated[bool, SEEN] = True
 
     # Scavenging and access: sections 3.11 and 3.12
 
@@ -271,6 +280,8 @@ class ServerVersion(FormerNames):
     skips_invalid_json: Annotated[bool, SOURCES] = False
     #: The values of queries are written with `JSON.stringify`, instead of property by property.
     stringifies_values: Annotated[bool, SOURCES] = True
+    #: `NaN` and `Infinity` become null, instead of faulting the projection.
+    writes_nan_as_null: Annotated[bool, SEEN] = False
 
     # Clusters and the web interface: sections 1.4 and 5
 
@@ -335,6 +346,7 @@ _V4 = replace(
     stalls_after_empty_replay=False,
     sends_retry_count=True,
     keeps_deadlines=False,
+    checkpoints_at_once_for_0=False,
     checkpoints_first_unhandled=False,
     projections=("$stream_by_category", "$by_category", "$streams", "$by_event_type"),
 )
@@ -390,6 +402,7 @@ _V20 = replace(
     says_current_version_of_deletes=True,
     repeats_position=True,
     pushes_first=False,
+    reorders_streams=False,
     accepts_any_transaction_write=False,
     checks_link_targets=False,
     counts_epochs=True,
@@ -482,10 +495,18 @@ _V26 = replace(
     drops_dead_replays=True,
     shows_last_scavenge=True,
 )
+_V26_2 = replace(
+    _V26,
+    name="26.2.0",
+    short="26.2",
+    summary="can discard parked events; NaN in a projection becomes null",
+    truncates_parked=True,
+    writes_nan_as_null=True,
+)
 
 VERSIONS = {version.short: version for version in (_V3, _V4, _V5, _V20, _V22, _V23)}
 """The versions that speak TCP, by their short names."""
-ALL_VERSIONS = VERSIONS | {_V26.short: _V26}
+ALL_VERSIONS = VERSIONS | {version.short: version for version in (_V26, _V26_2)}
 
 
 def find_version(name: str) -> ServerVersion:

@@ -77,6 +77,7 @@ class PersistentSettings:
     #: How often an event is delivered again before it is parked.
     max_retry_count: int = 10
     #: Minimum time between two checkpoints, unless `checkpoint_max_count` is reached; 0 disables checkpoints by time.
+    #: On 3.9, 0 means no minimum.
     checkpoint_after_time: float = 2.0
     #: Number of handled events below which time alone causes no checkpoint.
     checkpoint_min_count: int = 10

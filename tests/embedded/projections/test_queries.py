@@ -90,6 +90,11 @@ async def test_a_missing_field_faults_a_total(run, admin):
     assert await admin.projection_state("p") == {"n": 400}
 
 
+@pytest.mark.parametrize("version", ["26.2"])
+async def test_numbers_that_json_cannot_hold_become_null(run):
+    assert await run(on("s.n = [0 / 0, 1 / 0, -1 / 0]"), prices()) == {"n": [None, None, None]}
+
+
 @pytest.mark.slow
 async def test_what_json_cannot_hold_faults_wherever_it_goes(run, conn):
     await conn.append("in", prices(1))

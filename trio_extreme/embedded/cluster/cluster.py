@@ -162,15 +162,25 @@ class Cluster:
         """Start a killed node again."""
         self._find(node).node.faults.start()
 
-    def isolate(self, node: Node) -> None:
-        """Cut a node off from the other nodes. Clients still reach all of them.
+    def isolate(self, node: Node, *others: Node) -> None:
+        """Cut a node off from the other nodes, alone or together with `others`. Clients still reach all of them.
 
         After `failover_time`, a master calls itself `Unknown`, and a follower `PreReplica`. Both keep their connections
-        and serve reads. After 30 minutes, a follower's gossip lists only itself.
+        and serve reads. After 30 minutes, a follower's gossip lists only the nodes that it reaches. A follower that is
+        cut off together with the master keeps calling itself a follower.
+
+        Raises `InvalidArgument` if several nodes are given that are a majority. Isolate the remaining nodes instead.
         """
-        peer = self._find(node)
-        peer.is_isolated = True
-        self._update(peer)
+        island = [self._find(each) for each in dict.fromkeys((node, *others))]
+        if len(island) > 1 and len(island) >= self._quorum:
+            msg = f"others: {len(island)} of {len(self._peers)} nodes are a majority; isolate the remaining nodes"
+            raise InvalidArgument(msg)
+        for peer in island:
+            peer.is_isolated = True
+            peer.island = island
+        # The followers go first, or they would see their master go missing.
+        for peer in sorted(island, key=lambda peer: peer.leads):
+            self._update(peer)
 
     def rejoin(self, node: Node) -> None:
         """End `isolate`."""
@@ -235,7 +245,7 @@ class Cluster:
         self._set_timeout(None, self._appoint, on=self._master is None and is_majority)
         for peer in self._peers:
             is_deserted = peer.leads and not (peer.is_present and is_majority)
-            is_cut_off = peer.is_isolated and peer.service.role is State.REPLICA
+            is_cut_off = peer.is_isolated and peer.service.role is State.REPLICA and not peer.reaches(peer.master)
             is_due = (is_deserted or is_cut_off) and not peer.node.faults.is_away
             self._set_timeout(peer, partial(self._notice_loss, peer), on=is_due)
 
@@ -374,10 +384,11 @@ class Cluster:
                 peer.node.member() if peer.is_present else self._last_seen[peer]._replace(is_alive=False)
                 for peer in self._peers
             ]
+        reached = [peer for peer in self._peers if peer is speaker or speaker.reaches(peer)]
         if speaker.follows and trio.current_time() >= speaker.missing_since + _DEAD_MEMBERS_KEPT:
-            return [speaker.node.member()]
+            return [peer.node.member() for peer in reached]
         return [
-            speaker.node.member() if peer is speaker else member._replace(is_alive=False)
+            peer.node.member() if peer in reached else member._replace(is_alive=False)
             for peer, member in zip(self._peers, speaker.last_members, strict=True)
         ]
 

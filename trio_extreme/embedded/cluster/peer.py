@@ -34,6 +34,8 @@ class Peer:
         self.unnoticed_until = 0.0
         #: True if it is cut off from the other nodes. Clients still reach it.
         self.is_isolated = False
+        #: The nodes that were last cut off together, including this one.
+        self.island: Sequence[Peer] = ()
         #: The number of batches that a majority has, as far as it was told.
         self.confirmed = 0
         #: Seconds that it waits before it shows a confirmed batch.
@@ -61,6 +63,12 @@ class Peer:
     def follows(self) -> bool:
         """True if it is a replica, or about to become one."""
         return self.service.role in (State.PRE_REPLICA, State.REPLICA)
+
+    def reaches(self, other: Peer | None) -> bool:
+        """Return whether a running node is cut off together with this one."""
+        if other is None or other.node.faults.is_away:
+            return False
+        return self.is_isolated and other.is_isolated and other.island is self.island
 
     def lead(self, epoch: Epoch, confirmed: int) -> None:
         """Become the master. A majority has the first `confirmed` batches of its log."""

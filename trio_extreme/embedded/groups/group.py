@@ -215,6 +215,14 @@ class Group:
         self._parked = range(first, self._parked.stop)
         self.hand_out()
 
+    def truncate_parked(self, stop_at: int | None) -> None:
+        """Discard the parked events below `stop_at`, or all of them. Unlike a replay, this never parks one again."""
+        parked = self._streams.parked_numbers(self.key)
+        first = parked.stop if stop_at is None else min(stop_at, parked.stop)
+        if first > parked.start:
+            self._streams.mark_replayed(self.key, first)
+            self._parked = range(first, parked.stop)
+
     # Time and new events
 
     def tick(self) -> None:
@@ -300,7 +308,8 @@ class Group:
     def _store_checkpoint(self, *, by_time: bool) -> None:
         """Store a checkpoint if one is due: after enough events, and in a tick also after enough time."""
         wanted, interval = self.settings.checkpoint_max_count, self.settings.checkpoint_after_time / 1000
-        if by_time and interval and self._clock() - self._stored_at >= interval:
+        has_timer = interval or self._version.checkpoints_at_once_for_0
+        if by_time and has_timer and self._clock() - self._stored_at >= interval:
             wanted = min(wanted, self.settings.checkpoint_min_count)
         checkpoint = self._take_checkpoint(max(wanted, 1))
         if checkpoint is not None:

@@ -9,7 +9,7 @@ from typing import Any
 from trio_extreme.embedded.grpc.errors import stream_deleted
 from trio_extreme.embedded.requests.filters import Search
 from trio_extreme.embedded.storage.log import LogReadError, position_after
-from trio_extreme.embedded.storage.reading import StreamResult, first_visible, read_backward, read_forward
+from trio_extreme.embedded.storage.reading import StreamResult, read_backward, read_forward
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition, Record
 from trio_extreme.embedded.storage.store import Store
 from trio_extreme.grpc.calls import CallFailed, Status
@@ -99,9 +99,6 @@ class StreamFollower:
         self._next = number
         # The end of the log when this subscription began, or had last sent everything.
         self._since = store.log.end
-        # Numbers that were truncated in advance are never sent. A soft delete truncates all, but only until an append.
-        least = first_visible(store.metadata(stream), -1)
-        self._least = least if least < WIDE_TOMBSTONE else 0
 
     def progress(self) -> dict[str, Any]:
         """Return the fields of `CaughtUp` that name the last event."""
@@ -128,11 +125,11 @@ class StreamFollower:
         start = LogPosition(self._since, self._since)
         while self._next < before and (page := self._store.log.forward(start, PAGE)).records:
             start = page.next
-            least = max(self._next, self._least)
-            found = [one for one in page.records if one.stream == self._stream and least <= one.number < before]
+            found = [one for one in page.records if one.stream == self._stream and self._next <= one.number < before]
             if found:
                 self._next = found[-1].number + 1
-                yield found
+                skipped = self._store.recreating.get(self._stream, ())
+                yield [one for one in found if one.number not in skipped]
 
 
 class LogFollower:

@@ -177,6 +177,21 @@ async def list_groups(core: Core, call: Call) -> None:
 
 
 async def replay_parked(core: Core, call: Call) -> None:
+    group, stop_at = await _receive_change_of_parked(core, call)
+    if seconds := core.store.version.refuses_replays_for:
+        core.replay_ends[group.key] = trio.current_time() + seconds
+    group.replay(stop_at)
+    await call.send()
+
+
+async def truncate_parked(core: Core, call: Call) -> None:
+    group, stop_at = await _receive_change_of_parked(core, call)
+    group.truncate_parked(stop_at)
+    await call.send()
+
+
+async def _receive_change_of_parked(core: Core, call: Call) -> tuple[Group, int | None]:
+    """Check a request to replay or truncate parked events. Return its group and its `stop_at`."""
     options = (await call.receive_only()).options
     if options.WhichOneof("stop_at_option") is None:
         raise handler_failed()
@@ -185,12 +200,9 @@ async def replay_parked(core: Core, call: Call) -> None:
     group = _find(core, options)
     if options.stop_at < 0:
         raise _error("Fail", *_names(options), reason="Cannot stop replaying parked message at a negative version.")
-    if seconds := core.store.version.refuses_replays_for:
-        if trio.current_time() < core.replay_ends.get(group.key, -math.inf):
-            raise _error("Fail", *_names(options), reason="A replay or truncate is already in progress.")
-        core.replay_ends[group.key] = trio.current_time() + seconds
-    group.replay(options.stop_at if options.HasField("stop_at") else None)
-    await call.send()
+    if trio.current_time() < core.replay_ends.get(group.key, -math.inf):
+        raise _error("Fail", *_names(options), reason="A replay or truncate is already in progress.")
+    return group, options.stop_at if options.HasField("stop_at") else None
 
 
 async def restart(core: Core, call: Call) -> None:

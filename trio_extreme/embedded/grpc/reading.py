@@ -21,7 +21,7 @@ from trio_extreme.embedded.requests.clients import Refusal
 from trio_extreme.embedded.requests.filters import make_predicate
 from trio_extreme.embedded.storage.log import LogReadError
 from trio_extreme.embedded.storage.metadata import Right
-from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition, Record
+from trio_extreme.embedded.storage.records import DELETED_TYPE, WIDE_TOMBSTONE, LogPosition, Record
 from trio_extreme.grpc.calls import CallFailed, Status
 from trio_extreme.grpc.messages import streams
 from trio_extreme.wire.commands import Command
@@ -148,7 +148,7 @@ class _Reader:
                 lacks_position = lacks_position and not page
                 if page and version.rechecks_subscriptions:
                     self._check_right()
-                waited = await self._send_page(page)
+                waited = await (self._send_live(page) if is_live and not self._is_log else self._send_page(page))
                 if waited > _SLOW_CONSUMER:
                     if is_live and not version.has_new_subscriptions:
                         raise CallFailed(Status.ABORTED, _TOO_SLOW)
@@ -160,6 +160,14 @@ class _Reader:
                     # Something may have been written meanwhile.
                     continue
             await self._core.written.park()
+
+    async def _send_live(self, page: Sequence[Any]) -> float:
+        """Send new events of a stream. Servers take any event with the type of a tombstone for the stream's end."""
+        for index, record in enumerate(page):
+            if record.type == DELETED_TYPE:
+                await self._send_page(page[: index + 1])
+                raise stream_deleted(self._stream)
+        return await self._send_page(page)
 
     async def _say_caught_up(self, follower: LogFollower | StreamFollower, *, lacks_position: bool) -> None:
         if lacks_position and self._store.version.sends_impossible_checkpoint:

@@ -176,12 +176,24 @@ class Connection:
     def _finish_checks(self) -> None:
         """Carry out the changes that have waited for the check of their rights."""
         unchecked = self._unchecked
-        self._random.shuffle(unchecked)
+        if self._service.store.version.reorders_streams:
+            self._shuffle_streams(unchecked)
+        else:
+            self._random.shuffle(unchecked)
         while unchecked and not self.hanging_up:
             request = unchecked.pop()
             self.asked = (request.command, 0, request.correlation, b"")
             self._service.receive_checked(request)
         self.asked = None
+
+    def _shuffle_streams(self, requests: list[Request]) -> None:
+        """Shuffle the requests, but keep the order of each stream. The request to carry out first is put last."""
+        by_stream: dict[str, list[Request]] = {}
+        for request in requests:
+            by_stream.setdefault(request.message.event_stream_id, []).append(request)
+        if len(by_stream) > 1:
+            self._random.shuffle(requests)
+        requests[:] = [by_stream[request.message.event_stream_id].pop() for request in requests]
 
     async def _apply_back_pressure(self) -> None:  # noqa: ASYNC910 - only waits if frames are queued
         """Wait for the disk, to bound memory, and then yield to the writer while it makes progress.

@@ -97,11 +97,14 @@ class Hub:
 
     def publish(self, records: Sequence[Record]) -> None:
         """Push new events to their subscribers."""
+        recreating = self._store.recreating
         for record in records:
             # Checked for each event, because a push can break a connection and remove its subscriptions.
             if not self._by_stream:
                 break
-            if subscriptions := [*self._by_stream.get(_EVERYTHING, ()), *self._by_stream.get(record.stream, ())]:
+            is_skipped = recreating and record.number in recreating.get(record.stream, ())
+            of_stream = () if is_skipped else self._by_stream.get(record.stream, ())
+            if subscriptions := [*self._by_stream.get(_EVERYTHING, ()), *of_stream]:
                 self._push(record, subscriptions)
         if self.on_write is not None:
             self.on_write(records)

@@ -113,7 +113,8 @@ def _look_up(store: Store, stream: str) -> tuple[schema.ReadStreamEventsComplete
     last = -1 if store.version.has_memory_streams and stream.startswith(MEMORY) else store.last_number(stream)
     if last == WIDE_TOMBSTONE:
         return StreamResult.StreamDeleted, last
-    return StreamResult.NoStream if last < 0 or store.is_soft_deleted(stream) else StreamResult.Success, last
+    is_missing = last < 0 or store.is_soft_deleted(stream) or stream in store.recreating
+    return StreamResult.NoStream if is_missing else StreamResult.Success, last
 
 
 def first_visible(metadata: Metadata, last: int) -> int:

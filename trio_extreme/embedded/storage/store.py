@@ -124,6 +124,11 @@ class Store:
         self.log = Log(self.storage)
         self._now = now
         self._random = random or Random()  # noqa: S311 - ids, not secrets
+        #: The streams that still read as missing although an append has recreated them. Each has the numbers of the
+        #: events that its subscriptions skip.
+        self.recreating: dict[str, range] = {}
+        #: Called with a stream and its first new number when an append recreates it.
+        self.on_recreated: Callable[[str, int], None] | None = None
         self.restart(crashed=False)
 
     def restart(self, *, crashed: bool) -> None:
@@ -375,6 +380,8 @@ class Store:
         """Recreate a soft-deleted stream if the batch has its events from `first` on, or its metadata."""
         if self.is_soft_deleted(stream):
             self._recreate(batch, stream, first)
+            if self.on_recreated is not None:
+                self.on_recreated(stream, first)
         owner = stream.removeprefix(META)
         if owner != stream and self.is_soft_deleted(owner):
             # New metadata recreates the stream, but its old events stay hidden.

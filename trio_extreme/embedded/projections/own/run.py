@@ -103,9 +103,14 @@ class Run:
         else:
             partitions = [ROOT] * len(rows)
         states, count = self._states_of(partitions)
-        stringifies = self._store.version.stringifies_values
+        version = self._store.version
         answer = await self._ask(
-            "handle", rows=rows[:count], partitions=partitions, states=states, uses_stringify=stringifies
+            "handle",
+            rows=rows[:count],
+            partitions=partitions,
+            states=states,
+            uses_stringify=version.stringifies_values,
+            nan_is_null=version.writes_nan_as_null,
         )
         # An error of `partitionBy` counts once the events before it are handled.
         is_complete = answer.error is None and len(answer.results) == len(partitions)

@@ -74,6 +74,7 @@
 
   // Whether the server writes values with JSON.stringify, as those up to 20.10 do.
   let usesStringify = false;
+  let nanIsNull = false;
   // The name of the value that is being written, and the key at each level below it.
   const path = [];
   const warned = new Set();
@@ -112,6 +113,7 @@
   }
 
   function refuse(value, depth) {
+    if (nanIsNull && typeof value === "number") return "null";
     // Older servers write null, but keep the value for the next event. Here that event would get the null.
     if (usesStringify && path[0] !== "state") return "null";
     const cause = Number.isNaN(value) ? " (arithmetic with a missing field gives that)" : "";
@@ -373,8 +375,9 @@
 
     // One result for each row: the JSON of [state, result], the JSON of the result if it is to be written, and the
     // emitted events. The state passes through JSON after every event, so slices and restarts cannot change it.
-    handle({ rows, partitions, states, uses_stringify }) {
+    handle({ rows, partitions, states, uses_stringify, nan_is_null }) {
       usesStringify = uses_stringify;
+      nanIsNull = nan_is_null;
       const known = new Map();
       for (const [partition, pair] of states) known.set(partition, parse(pair).map((value) => stringify(value)));
       forSlice(rows, (row, index) => {
