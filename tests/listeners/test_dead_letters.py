@@ -218,14 +218,14 @@ async def test_a_retry_that_is_cancelled_keeps_its_entry_and_applies_nothing(ban
 
 @pytest.mark.parametrize("rival", ["discards", "retries"])
 async def test_a_retry_rolls_back_unless_it_removes_the_entry_that_it_has_read(bank, stopped, monkeypatch, rival):
-    async def read_and_lose(source, row):
+    async def read_and_lose(*arguments):
         monkeypatch.undo()
         if rival == "discards":
             await stopped.discard_dead_letters((await stopped.dead_letters())[:1])
         else:
             bank.query(f"DELETE FROM {TABLE} WHERE event_number = 1")  # noqa: S608 - a constant
             bank.query(f"INSERT INTO booked VALUES (1, '{A}', 1)")  # noqa: S608 - as above
-        return await queues.read_again(source, row)
+        return await queues.read_again(*arguments)
 
     bank.bad.clear()
     monkeypatch.setattr(queues, "read_again", read_and_lose)

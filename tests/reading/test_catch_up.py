@@ -320,13 +320,20 @@ async def test_an_unreadable_gap_is_skipped_with_a_warning_after_a_while(caplog)
 
 
 async def test_a_gap_in_a_deleted_stream_is_skipped():
+    async def answer_every_read(peer):
+        while True:
+            await peer.send_no_stream(9)
+
     async with opened("catching up") as subscription:
         peer = subscription.peer
         del peer.handlers[READ]
         await subscription.push(8, 9)
+        began = trio.current_time()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(peer.send_no_stream, 9)
+            nursery.start_soon(answer_every_read, peer)
             assert await subscription.items(3) == [StreamMissing("s"), 8, 9]
+            nursery.cancel_scope.cancel()
+        assert GAP_TIMEOUT <= trio.current_time() - began < GAP_TIMEOUT + 1
         await subscription.push(10)
         assert await subscription.items(1) == [10]
 

@@ -9,10 +9,14 @@ passes the writes on. The append that follows shows whether the read was current
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import datetime
+from functools import partial
 from itertools import takewhile
-from typing import Any
+from typing import Any, NamedTuple
+
+import trio
 
 from trio_extreme.aggregates.history import History, Mark
 from trio_extreme.client.connection import Connection
@@ -20,6 +24,7 @@ from trio_extreme.client.probing import ask_last_number
 from trio_extreme.errors import AccessDenied, EventNotFound, HistoryIncomplete, ReadOnly, StreamNotFound
 from trio_extreme.model.events import Event
 from trio_extreme.model.values import MAX_NUMBER, NO_STREAM
+from trio_extreme.operations.reading import RECREATION_TIMEOUT
 
 
 async def catch_up(conn: Connection, history: History[Any, Any]) -> None:
@@ -29,16 +34,38 @@ async def catch_up(conn: Connection, history: History[Any, Any]) -> None:
         # The end is read last, which leaves others less time to append before the command does.
         if await _is_first(conn, history.stream, first) and await _read_after(conn, history, last):
             return
-    told = await _read_all(conn, history)
-    if history.ends is not None:
-        return
-    if told is None:
+    await _read_until_settled(history, partial(_read_or_find_end, conn, history))
+
+
+async def _read_until_settled(history: History[Any, Any], read: Callable[[], Awaitable[_HiddenEnd | None]]) -> None:
+    """Fill a history with `read`. Repeat that if the stream may read as missing only because it is being recreated."""
+    # Without events, a history has the number up to which its stream is known to be deleted.
+    confirmed = history.number if history.ends is None else NO_STREAM
+    while (end := await read()) is not None:
+        if not end.is_missing or end.number in (NO_STREAM, confirmed):
+            history.skip_to(end.number)
+            return
+        # The last of these events may have just recreated the stream. A command must not decide without them.
+        confirmed = end.number
+        await trio.sleep(RECREATION_TIMEOUT)
+
+
+class _HiddenEnd(NamedTuple):
+    """The last number of a stream that shows no events, and whether the stream reads as missing."""
+
+    number: int
+    is_missing: bool
+
+
+async def _read_or_find_end(conn: Connection, history: History[Any, Any]) -> _HiddenEnd | None:
+    """Make the history anew. Return None if it has events."""
+    told, is_missing = await _read_all(conn, history)
+    if history.ends is None and told is None:
         told = await _find_hidden_end(conn, history)
         # The stream may also have been created since it was read.
         if told != NO_STREAM:
-            await _read_all(conn, history)
-    if history.ends is None:
-        history.skip_to(told)
+            _, is_missing = await _read_all(conn, history)
+    return _HiddenEnd(told, is_missing) if history.ends is None and told is not None else None
 
 
 async def read_until(conn: Connection, history: History[Any, Any], as_of: int | datetime) -> None:
@@ -47,23 +74,29 @@ async def read_until(conn: Connection, history: History[Any, Any], as_of: int | 
     def is_wanted(event: Event) -> bool:
         return event.number <= as_of if isinstance(as_of, int) else event.created <= as_of
 
-    told = None
-    try:
-        async with conn.read_stream(history.stream, resolve_links=False) as reader:
-            async for page in reader.pages():
-                events = list(takewhile(is_wanted, page))
-                history.extend(events)
-                if len(events) < len(page):
-                    if history.ends is None and page[0].number > 0 and as_of != NO_STREAM:
-                        # Whatever `whole_history` says: nothing at all is left of that state.
-                        raise HistoryIncomplete(history.stream)
-                    return
-    except StreamNotFound as error:
-        # Over TCP, the server reports where a soft-deleted stream ended. It may have been deleted between two pages.
-        history.clear()
-        told = error.last_number
-    if history.ends is None:
-        history.skip_to(await _find_hidden_end(conn, history) if told is None else told)
+    async def read() -> _HiddenEnd | None:
+        told = None
+        is_missing = False
+        try:
+            async with conn.read_stream(history.stream, resolve_links=False) as reader:
+                async for page in reader.pages():
+                    events = list(takewhile(is_wanted, page))
+                    history.extend(events)
+                    if len(events) < len(page):
+                        if history.ends is None and page[0].number > 0 and as_of != NO_STREAM:
+                            # Whatever `whole_history` says: nothing at all is left of that state.
+                            raise HistoryIncomplete(history.stream)
+                        return None
+        except StreamNotFound as error:
+            # Over TCP, the server reports the end of a soft-deleted stream. It may have been deleted between pages.
+            history.clear()
+            told = error.last_number
+            is_missing = True
+        if history.ends is not None:
+            return None
+        return _HiddenEnd(await _find_hidden_end(conn, history) if told is None else told, is_missing)
+
+    await _read_until_settled(history, read)
     if isinstance(as_of, int) and as_of > history.number:
         raise EventNotFound(history.stream, as_of)
 
@@ -88,8 +121,8 @@ async def _read_after(conn: Connection, history: History[Any, Any], last: Mark) 
     return is_there
 
 
-async def _read_all(conn: Connection, history: History[Any, Any]) -> int | None:
-    """Make the history anew. Return the stream's last number, or None if the server does not say."""
+async def _read_all(conn: Connection, history: History[Any, Any]) -> tuple[int | None, bool]:
+    """Make the history anew. Return the stream's last number if the server reports it, and whether it is missing."""
     history.clear()
     try:
         async with conn.read_stream(history.stream, resolve_links=False) as reader:
@@ -98,8 +131,8 @@ async def _read_all(conn: Connection, history: History[Any, Any]) -> int | None:
     except StreamNotFound as error:
         # It may have been deleted between two pages.
         history.clear()
-        return error.last_number
-    return None if reader.last_number == NO_STREAM else reader.last_number
+        return error.last_number, True
+    return (None if reader.last_number == NO_STREAM else reader.last_number), False
 
 
 async def _find_hidden_end(conn: Connection, history: History[Any, Any]) -> int:

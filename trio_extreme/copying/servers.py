@@ -5,6 +5,8 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
+from functools import partial
+from math import inf
 from typing import Any, Generic, Self, TypeVar
 
 import trio
@@ -15,11 +17,13 @@ from trio_extreme.copying.calls import logger, read_events, retry
 from trio_extreme.copying.record import Mark
 from trio_extreme.errors import BadRequest, EventNotFound, InvalidArgument, ServerError, StreamDeleted, StreamNotFound
 from trio_extreme.model.events import Event, LogEvent
-from trio_extreme.model.metadata import StreamMetadata, metastream, stream_of
+from trio_extreme.model.metadata import StreamMetadata, is_metastream, metastream, stream_of
 from trio_extreme.model.values import END, Position
 from trio_extreme.operations.base import NO_ANSWER
+from trio_extreme.operations.reading import RECREATION_TIMEOUT
 
 E = TypeVar("E", bound=Event)
+Result = TypeVar("Result")
 
 LOG_PAGE, PAGE_BYTES = 4000, 4 * 1024 * 1024
 """The size of a page of the log."""
@@ -154,6 +158,8 @@ class Server(Source):
     def __init__(self, conn: Connection, *, require_master: bool = False) -> None:
         self.conn = conn
         self._master = require_master
+        # Until this time, an event that `follow` has handed out may belong to a stream that still reads as missing.
+        self._unsettled_until = -inf
 
     @property
     def login(self) -> str | None:
@@ -172,17 +178,18 @@ class Server(Source):
         return not traits.filters
 
     async def read(self, stream: str, start: int | None, count: int, *, backwards: bool = False) -> Sequence[Event]:
+        read = partial(
+            read_events,
+            self.conn.read_stream,
+            stream,
+            start=start,
+            count=count,
+            backwards=backwards,
+            resolve_links=False,
+            require_master=self._master,
+        )
         try:
-            return await read_events(
-                self.conn.read_stream,
-                stream,
-                start=start,
-                count=count,
-                backwards=backwards,
-                missing_ok=True,
-                resolve_links=False,
-                require_master=self._master,
-            )
+            return await self._settled(stream, read) or ()
         except (StreamDeleted, InvalidArgument):
             # Links can name streams and numbers that cannot be read, and `$all` has metadata but no events.
             return ()
@@ -214,16 +221,32 @@ class Server(Source):
         return found[0] if found else None
 
     async def last_event(self, stream: str) -> Event | None:
+        read = partial(retry, self.conn.read_event, stream, END, resolve_links=False, require_master=self._master)
         try:
-            return await retry(self.conn.read_event, stream, END, resolve_links=False, require_master=self._master)
-        except (EventNotFound, StreamNotFound):
+            return await self._settled(stream, read)
+        except EventNotFound:
             return None
 
     async def last_number(self, stream: str) -> int | None:
         try:
-            return await retry(self.conn.last_number, stream, require_master=self._master)
+            return await self._settled(
+                stream, partial(retry, self.conn.last_number, stream, require_master=self._master)
+            )
         except (StreamDeleted, InvalidArgument):
             return None
+
+    async def _settled(self, stream: str, read: Callable[[], Awaitable[Result]]) -> Result | None:
+        """Return the result of a read, or None if the stream is missing, and not because it is being recreated."""
+        unsettled_until = self._unsettled_until
+        is_early = trio.current_time() < unsettled_until and not is_metastream(stream)
+        with suppress(StreamNotFound):
+            if (result := await read()) is not None:
+                return result
+        if is_early:
+            await trio.sleep_until(unsettled_until)
+            with suppress(StreamNotFound):
+                return await read()
+        return None
 
     async def lost_before(self, stream: str, metadata: StreamMetadata) -> int:
         # Programs append meanwhile. The end must be read before an empty stream, and after a first event.
@@ -284,6 +307,7 @@ class Server(Source):
             try:
                 async with self.conn.subscribe_all(after=after, on_ahead="raise", page_size=LOG_PAGE) as log:
                     async for events in log.batches():
+                        self._unsettled_until = trio.current_time() + RECREATION_TIMEOUT
                         await pages.send(events)
                         after = events[-1].position
             except NO_ANSWER as error:

@@ -94,7 +94,8 @@ async def probe_stream(exchange: Exchange, probe: ProbeStream) -> StreamPage:
     with suppress(AccessDenied):
         if not is_metastream(probe.stream):
             metadata = await read_one(exchange, ReadMetadata(probe.stream, require_master=probe.require_master))
-            if metadata.truncate_before == MAX_NUMBER:
+            # With a lower number, an append has recreated the stream since it was read.
+            if metadata.truncate_before:
                 raise StreamNotFound(probe.stream)
     raise StreamNotFound(probe.stream, NO_STREAM.value)
 

@@ -21,6 +21,7 @@ from trio_extreme.model.filters import Filter
 from trio_extreme.model.notices import CaughtUp, Notice, StreamMissing
 from trio_extreme.model.values import ALL, START, Credentials, LogPlace, Position, StreamPlace, WriteResult
 from trio_extreme.operations.base import UNAVAILABLE
+from trio_extreme.operations.reading import RECREATION_TIMEOUT
 from trio_extreme.reading.catch_up import CatchUpSubscription
 
 _LOG_START = Position(0, 0, inclusive=True)
@@ -130,14 +131,28 @@ class Source:
         self, handle: Callable[[Event], Awaitable[object]], first: int | Position, last: int | Position
     ) -> None:
         """Handle these events again, as far as they still exist."""
+        if not await self._replay(handle, first, last):
+            # The events may have just recreated the stream.
+            await trio.sleep(RECREATION_TIMEOUT)
+            await self._replay(handle, first, last)
+
+    async def _replay(
+        self, handle: Callable[[Event], Awaitable[object]], first: int | Position, last: int | Position
+    ) -> bool:
+        """Return False if the stream was missing from the start."""
+        has_begun = False
         async with self.subscribe(start=START if first == 0 else first) as events:
             async for item in events.with_notices():
-                if isinstance(item, CaughtUp | StreamMissing):
+                if isinstance(item, StreamMissing):
+                    return has_begun
+                if isinstance(item, CaughtUp):
                     break
                 if isinstance(item, Notice):
                     continue
+                has_begun = True
                 if item.checkpoint > last or await handle(item) is STOP or item.checkpoint == last:
                     break
+        return True
 
     async def read_at(self, checkpoint: int | Position, *, require_master: bool) -> Event | None:
         """Return the event with this checkpoint as the subscription has delivered it, or None if it is gone."""
@@ -270,12 +285,19 @@ class Source:
         return events[0] if events else None, reader.last_number
 
     async def _next_or_last(self, after: int) -> Frontier:
-        try:
-            first, last = await self._next_in_stream(after)
-        except StreamNotFound as error:
-            # It was deleted, or this is a replica that does not have it yet.
-            return Frontier(None, after if error.last_number is None else error.last_number)
-        return Frontier(first, last if first is None else first.checkpoint)
+        hidden = after
+        while True:
+            try:
+                first, last = await self._next_in_stream(after)
+            except StreamNotFound as error:
+                # It was deleted, or this is a replica that does not have it yet.
+                if error.last_number is None or error.last_number <= hidden:
+                    return Frontier(None, after if error.last_number is None else error.last_number)
+                hidden = error.last_number
+            else:
+                return Frontier(first, last if first is None else first.checkpoint)
+            # The hidden events may have just recreated the stream.
+            await trio.sleep(RECREATION_TIMEOUT)
 
     async def _next_in_log(self, after: Position) -> Frontier:
         # First, because a replica that has this position has everything before it too.

@@ -20,6 +20,12 @@ LAST = -1
 
 LOG_END = Position(LAST, LAST)
 
+RECREATION_TIMEOUT = 0.1
+"""Seconds for which a stream may still read as missing after the append that has recreated it.
+
+Servers took up to 41 ms. The limit is short, because every soft-deleted stream looks like that.
+"""
+
 
 class StreamPage(NamedTuple):
     """A page of a stream; `size` is in bytes."""

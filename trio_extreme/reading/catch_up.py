@@ -43,6 +43,7 @@ from trio_extreme.model.notices import (
 )
 from trio_extreme.model.values import ALL, Credentials
 from trio_extreme.net.reminders import Reminder
+from trio_extreme.operations.reading import RECREATION_TIMEOUT
 from trio_extreme.operations.subscribing import Subscribe, is_unsubscribed
 from trio_extreme.reading.catch_up_position import CatchUpPosition, LogCatchUpPosition
 from trio_extreme.reading.paging import MAX_SUBSCRIPTION_LOSSES, LogPager, Pager
@@ -58,12 +59,6 @@ Some records become readable a little later than they count, and some never do (
 
 GAP_TIMEOUT = 10.0
 """The same for pages that end before an event that was pushed to us, and so must become readable."""
-
-RECREATION_TIMEOUT = 0.1
-"""The same for a stream that reads as missing. It is short, because every soft-deleted stream looks like that.
-
-A server acknowledges the append that recreates such a stream a moment before reads show it.
-"""
 
 _FIRST_DELAY, _LONGEST_DELAY = 0.001, 0.25
 
@@ -211,8 +206,9 @@ class CatchUpSubscription(SingleSubscription[E]):
         except StreamNotFound as error:
             self._report_reconnect()
             await self._check_end(error)
-            is_expected = self._mailbox is not None and not (self._position.reached or self._position.held_back)
-            if is_expected and self._waited < RECREATION_TIMEOUT:
+            is_expected = self._mailbox is not None and not self._position.reached
+            # Pushed events prove that the stream has existed a moment ago, which is worth the longer wait.
+            if is_expected and self._waited < (GAP_TIMEOUT if self._position.held_back else RECREATION_TIMEOUT):
                 await self._pause_before_reading_again()
             else:
                 self._accept_missing()
@@ -308,8 +304,11 @@ class CatchUpSubscription(SingleSubscription[E]):
         self._position.set_target(confirmation)
         self._waited = 0.0
         self._at_end = False
-        # In a new session, a page has to show first that we are not beyond the server's end.
-        if self._position.reached and self._end_checked:
+        if self._missing_reported and self._engine.transport.resumes and self._position.next:
+            # The stream has existed. If it is being recreated, the server has just missed its new events too.
+            await trio.sleep(RECREATION_TIMEOUT)
+        elif self._position.reached and self._end_checked:
+            # In a new session, a page has to show first that we are not beyond the server's end.
             self._go_live()
 
     def _go_live(self) -> None:

@@ -227,6 +227,7 @@ class KeyQueues:
     async def _drain(self, key: int) -> bool:
         """Retry the entries of a key until one fails. Return False if the server did not answer."""
         schedule, handler, waits = self._blocked[key], self._handler, self._progress.waits
+        missing: set[str] = set()
         while not handler.stop_signal.is_set:
             with waits.of(LOOKING):
                 head = await DeadLetterTable(self._session).head(key)
@@ -238,7 +239,7 @@ class KeyQueues:
             schedule.postpone(head)
             try:
                 with handler.stop_signal.waiting() as scope, waits.of("the server to send a dead letter's event"):
-                    event = await read_again(self._source, head)
+                    event = await read_again(self._source, head, missing)
             except UNAVAILABLE:
                 schedule.due, schedule.failures = before
                 return False

@@ -2,20 +2,32 @@
 
 from __future__ import annotations
 
+import trio
+
 from trio_extreme.checkpoints.sql.dead_letters import Row
 from trio_extreme.errors import TrioExtremeError
 from trio_extreme.listeners.source import Source
 from trio_extreme.model.events import Event
+from trio_extreme.operations.reading import RECREATION_TIMEOUT
 
 
 class OtherEvent(TrioExtremeError):
     """The server has another event where that of an entry was."""
 
 
-async def read_again(source: Source, row: Row) -> Event | None:
-    """Return the event of an entry, or None if the leader confirms that it is gone. Raises `OtherEvent`."""
+async def read_again(source: Source, row: Row, missing: set[str]) -> Event | None:
+    """Return the event of an entry, or None if the leader confirms that it is gone. Raises `OtherEvent`.
+
+    `missing` collects the streams that have lacked an event for a while since the entry was added.
+    """
     # A follower may not have it yet.
-    return await _read(source, row, require_master=False) or await _read(source, row, require_master=True)
+    event = await _read(source, row, require_master=False) or await _read(source, row, require_master=True)
+    if event is None and row.stream not in missing:
+        # The event may have just recreated its stream.
+        await trio.sleep(RECREATION_TIMEOUT)
+        event = await _read(source, row, require_master=True)
+        missing.add(row.stream)
+    return event
 
 
 async def _read(source: Source, row: Row, *, require_master: bool) -> Event | None:

@@ -1,0 +1,215 @@
+"""Just after an append has recreated a soft-deleted stream, servers say that it is missing, and may skip pushes."""
+
+from functools import partial
+
+import pytest
+import trio
+
+from tests.aggregates.accounts import TYPES, Deposited, accounts_on, changes_in, withdraw
+from tests.behaviours.consuming import take, take_items
+from tests.checkpoints.models import SqliteModel
+from tests.copying.helpers import shown
+from tests.listeners.dead_letters import SETUP, Bank
+from tests.support.helpers import new_events
+from tests.support.listening import Seen, listen, running
+from trio_extreme import (
+    ANY,
+    NO_STREAM,
+    CaughtUp,
+    InvalidArgument,
+    SqliteCheckpoints,
+    StreamMetadata,
+    StreamMissing,
+    StreamNotFound,
+    open_connection,
+    open_copier,
+)
+from trio_extreme.embedded import open_node
+from trio_extreme.reading.catch_up import GAP_TIMEOUT
+
+STREAM = "account-a"
+
+
+@pytest.fixture
+async def conn(conn):
+    """A connection to a node whose stream was soft-deleted after event 0."""
+    await conn.append(STREAM, TYPES.encode(Deposited(1)))
+    await conn.delete_stream(STREAM, expected=ANY)
+    return conn
+
+
+# --- the node
+
+
+async def test_the_node_hides_the_stream_and_skips_pushes_until_the_fault_ends(node, conn):
+    async with conn.subscribe_live(STREAM) as live:
+        with node.faults.delay_recreation(skipped=range(1, 3)):
+            await conn.append(STREAM, new_events(4))
+            assert await take(live, 2) == [1, 4]
+            with pytest.raises(StreamNotFound):
+                await conn.read_event(STREAM, 1)
+            await trio.sleep(0.05)
+            assert await conn.last_number(STREAM) == 4
+        await conn.delete_stream(STREAM, expected=ANY)
+        await conn.append(STREAM, new_events(2))
+        assert (await conn.read_event(STREAM, 6)).number == 6
+        assert await take(live, 2) == [5, 6]
+
+
+@pytest.mark.parametrize(("name", "value"), [("seconds", -1), ("skipped", [1])])
+async def test_the_fault_checks_its_arguments(node, name, value):
+    with pytest.raises(InvalidArgument, match=name):
+        node.faults.delay_recreation(**{name: value})
+
+
+# --- subscriptions
+
+
+@pytest.mark.parametrize("seconds", [0.02, 0.5])
+@pytest.mark.parametrize("skipped", [range(0), range(68), range(30, 68)], ids=str)
+async def test_a_subscription_reads_what_was_skipped(node, conn, seconds, skipped, caplog):
+    node.faults.delay_recreation(seconds, skipped=skipped)
+    async with conn.subscribe(STREAM) as events:
+        assert await take_items(events, 2) == [StreamMissing(STREAM), CaughtUp()]
+        await trio.sleep(1)
+        await conn.append(STREAM, new_events(100))
+        assert await take_items(events, 100) == list(range(1, 101))
+    assert caplog.text == ""
+
+
+async def test_pushed_events_arrive_if_the_stream_is_deleted_again(node, conn):
+    node.faults.delay_recreation(5, skipped=range(2))
+    async with conn.subscribe(STREAM) as events:
+        assert await take_items(events, 2) == [StreamMissing(STREAM), CaughtUp()]
+        await trio.sleep(1)
+        await conn.append(STREAM, new_events(4))
+        await conn.delete_stream(STREAM, expected=ANY)
+        with trio.fail_after(GAP_TIMEOUT + 1):
+            assert [(await anext(events)).number for _ in range(2)] == [3, 4]
+
+
+async def test_a_hundred_subscriptions_that_resume_at_that_moment_lose_nothing(node, conn):
+    async def follow():
+        async with conn.subscribe(STREAM, after=0) as events:
+            assert await take(events, 3) == [1, 2, 3]
+
+    node.faults.delay_recreation()
+    await conn.append(STREAM, new_events(3))
+    async with trio.open_nursery() as nursery:
+        for _ in range(100):
+            nursery.start_soon(follow)
+            await trio.sleep(0.0005)
+
+
+async def test_a_checkpoint_in_the_new_events_is_not_ahead(node, conn):
+    node.faults.delay_recreation()
+    await conn.append(STREAM, new_events(3))
+    async with conn.subscribe(STREAM, after=1, on_ahead="raise") as events:
+        assert await take(events, 2) == [2, 3]
+
+
+async def test_a_subscription_from_the_start_gets_them_with_the_next_event_at_the_latest(node, conn):
+    """Over gRPC, the stream looks like one that has never existed, which must not cost another read."""
+    node.faults.delay_recreation()
+    await conn.append(STREAM, new_events(3))
+    async with conn.subscribe(STREAM) as events:
+        if node.settings.grpc:
+            assert await take_items(events, 2) == [StreamMissing(STREAM), CaughtUp()]
+            await trio.sleep(1)
+            await conn.append(STREAM, new_events(1))
+        assert await take(events, 3) == [1, 2, 3]
+
+
+# --- listeners
+
+
+async def test_a_listener_has_not_reached_what_it_cannot_read_yet(node, conn):
+    node.faults.delay_recreation(0.09)
+    seen = Seen(seconds=lambda _: 1)
+    async with running(listener := listen(conn, seen, STREAM)):
+        await trio.sleep(1)
+        await listener.reached(await conn.append(STREAM, new_events(3)))
+        assert seen.checkpoints == [1, 2, 3]
+
+
+async def test_a_listener_that_starts_at_that_moment_gets_the_new_events(node, conn):
+    node.faults.delay_recreation()
+    seen = Seen()
+    await conn.append(STREAM, new_events(3))
+    async with running(listen(conn, seen, STREAM, start=2)):
+        assert await seen.wait_for(2) == [2, 3]
+
+
+async def test_a_patch_gets_the_new_events(node, conn):
+    seen, patched = Seen(), Seen()
+    async with running(listener := listen(conn, seen, STREAM, start=1)):
+        await trio.sleep(1)
+        node.faults.delay_recreation()
+        await conn.append(STREAM, new_events(3))
+        await seen.wait_for(3)
+        await listener.patch(patched)
+    assert patched.checkpoints == [1, 2, 3]
+
+
+async def test_a_dead_letter_is_not_taken_for_gone(node, conn, tmp_path):
+    path = tmp_path / "bank.db"
+    bank = Bank(conn, partial(SqliteCheckpoints, path, setup=SETUP), SqliteModel(path).query)
+    bank.bad = {(STREAM, 1)}
+    async with running(listener := bank.listener(stream=STREAM, start=1)):
+        await trio.sleep(1)
+        # The first retry comes after a second.
+        node.faults.delay_recreation(1.05)
+        await bank.write("a", rounds=1)
+        await trio.sleep(0.5)
+        bank.bad.clear()
+        await trio.sleep(5)
+        assert await listener.dead_letters() == []
+    assert bank.booked() == {STREAM: [1]}
+
+
+# --- commands
+
+
+@pytest.mark.parametrize("cache_size", [0, 10])
+@pytest.mark.parametrize("call", ["load", "as_of", "decide"])
+async def test_a_command_sees_the_new_events(node, conn, call, cache_size):
+    accounts = accounts_on(conn, whole_history=False, cache_size=cache_size)
+    await accounts.load(STREAM)
+    node.faults.delay_recreation()
+    await conn.append(STREAM, TYPES.encode(Deposited(5)))
+    if call == "decide":
+        await accounts.decide(STREAM, withdraw(5))
+        assert await changes_in(conn, STREAM) == [5, -5]
+    else:
+        account, number = await accounts.load(STREAM, as_of=1 if call == "as_of" else None)
+        assert (account.changes, number) == ([5], 1)
+
+
+async def test_a_stream_that_never_existed_costs_no_wait(conn):
+    began = trio.current_time()
+    assert (await accounts_on(conn).load("new"))[1] == NO_STREAM
+    assert (await accounts_on(conn).load("new", as_of=NO_STREAM))[1] == NO_STREAM
+    assert [event async for event in conn.read_stream("new", missing_ok=True)] == []
+    assert trio.current_time() == began
+
+
+# --- copies
+
+
+async def test_a_copy_shows_the_new_events(node, conn):
+    async with (
+        open_node(port=None, version="23.10") as other,
+        open_connection(other.settings, connect=other.connect) as target,
+        open_copier(conn, target) as copier,
+    ):
+        await copier.caught_up()
+        await trio.sleep(3)
+        node.faults.delay_recreation(0.09)
+        await conn.append(STREAM, new_events(3))
+        await trio.sleep(0.01)
+        await conn.set_metadata(STREAM, StreamMetadata(truncate_before=2))
+        await trio.sleep(0.01)
+        await conn.set_metadata(STREAM, StreamMetadata(truncate_before=1))
+        await trio.sleep(1)
+        await copier.caught_up()
+        assert [number for _, number, _ in await shown(target)] == [1, 2, 3]
