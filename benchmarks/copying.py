@@ -36,7 +36,8 @@ _DATA = bytes(EVENT_SIZE)
 
 @asynccontextmanager
 async def _empty_node(delay: float = 0.0) -> AsyncIterator[Connection]:
-    with running("benchmarks.serving", str(delay)) as (port, _):
+    # Servers up to 5.0 do not keep the order across streams, so a copy would send them one append at a time.
+    with running("benchmarks.serving", str(delay), "23.10") as (port, _):
         async with open_connection(settings(port)) as conn:
             yield conn
 

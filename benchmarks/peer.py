@@ -180,6 +180,7 @@ _CANNED: dict[int, list[tuple[int, bytes]]] = {
     Command.HEARTBEAT_REQUEST: [(Command.HEARTBEAT_RESPONSE, b"")],
     Command.IDENTIFY_CLIENT: [(Command.CLIENT_IDENTIFIED, b"")],
     Command.READ_EVENT: [(Command.READ_EVENT_COMPLETED, _NO_ACCOUNT)],
+    Command.FILTERED_READ_ALL_EVENTS_FORWARD: [(Command.FILTERED_READ_ALL_EVENTS_FORWARD_COMPLETED, b"")],
     Command.AUTHENTICATE: [(Command.AUTHENTICATED, b"")],
     Command.UNSUBSCRIBE_FROM_STREAM: [(Command.SUBSCRIPTION_DROPPED, _DROPPED)],
 }

@@ -2,6 +2,7 @@
 
 import pytest
 import trio
+import trio.testing
 
 from tests.support.helpers import assert_nothing_left
 from tests.support.link import open_link
@@ -11,6 +12,7 @@ from trio_extreme import (
     InvalidArgument,
     NewAppend,
     NewEvent,
+    OperationTimedOut,
     ReadOnly,
     WrongExpectedVersion,
     open_connection,
@@ -193,3 +195,58 @@ async def test_read_only_connection_refuses_it(node):
     async with open_connection(node.settings.replace(read_only=True), connect=node.connect) as conn:
         with pytest.raises(ReadOnly):
             await conn.append_many(interleaved(3))
+
+
+OLD = pytest.mark.parametrize("version", ["3.9.4", "4.1.1", "5.0"])
+
+
+@OLD
+async def test_an_old_node_reorders_the_streams_of_an_administrator_but_not_their_events(node):
+    async with open_connection(node.settings, connect=node.connect) as conn:
+        await conn.append("other", NewEvent("First"))
+        # The node then finds all appends waiting.
+        pause = node.faults.pause()
+        async with trio.open_nursery() as nursery:
+            for append in interleaved(70):
+                nursery.start_soon(conn.append, append.stream, append.events)
+                await trio.testing.wait_all_tasks_blocked()
+            pause.end()
+        found = await stored(conn)
+    assert found != sorted(found)
+    assert sorted(found, key=lambda number: number % 7) == sorted(range(70), key=lambda number: number % 7)
+
+
+@OLD
+async def test_an_old_server_gets_one_stream_at_a_time(conn):
+    assert not await conn.keeps_order()
+    await conn.append_many(interleaved(70))
+    assert await stored(conn) == list(range(70))
+
+
+@OLD
+async def test_an_old_server_gets_the_appends_to_one_stream_in_few_round_trips(conn):
+    began = trio.current_time()
+    await conn.append_many([NewAppend(f"s-{n // 100}", NewEvent(str(n))) for n in range(300)])
+    assert trio.current_time() - began < 8 * ROUND_TRIP
+    assert await stored(conn) == list(range(300))
+
+
+@OLD
+async def test_an_old_server_keeps_the_order_of_a_stream_and_its_metadata(node):
+    streams = ["s-0", "$$s-0"] * 20
+    async with open_connection(node.settings, connect=node.connect) as conn:
+        await conn.append("other", NewEvent("First"))
+        pause = node.faults.pause()
+        async with trio.open_nursery() as nursery:
+            for stream in streams:
+                nursery.start_soon(conn.append, stream, NewEvent.json("$metadata", {}))
+                await trio.testing.wait_all_tasks_blocked()
+            pause.end()
+        assert [event.stream async for event in conn.read_all() if event.stream in streams] == streams
+
+
+@pytest.mark.parametrize("version", ["23.10"])
+async def test_both_questions_about_the_order_fail_with_one_error(node, conn):
+    node.faults.pause()
+    with pytest.raises(OperationTimedOut):
+        await conn.keeps_order()

@@ -17,6 +17,15 @@ async def interleave(conn, count):
         await conn.append(f"order-{number}", events("shipped"))
 
 
+@pytest.mark.parametrize("version", ["3.9.4", "4.1.1", "5.0"])
+async def test_the_log_keeps_its_order_on_a_server_that_reorders_streams(servers):
+    await interleave(servers.old, 20)
+    await servers.copy()
+    assert await shown(servers.new) == await shown(servers.old)
+    assert servers.said("they go one at a time")
+
+
+@pytest.mark.parametrize("version", ["20.10", pytest.param("26.1", marks=pytest.mark.long)])
 async def test_the_log_keeps_its_order_without_a_wait_for_each_append(servers):
     await interleave(servers.old, 60)
     servers.new_node.faults.delay(1)

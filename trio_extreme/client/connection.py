@@ -295,7 +295,8 @@ class Connection:
     async def keeps_order(self, *, credentials: Credentials | None = None) -> bool:
         """Return whether the server stores this user's appends in the order they were sent, if several are under way.
 
-        A leader does over gRPC. Over TCP it does for members of `$admins`, and if it is insecure.
+        A leader does over gRPC. Over TCP it does for members of `$admins`, and if it is insecure. Servers up to 5.0
+        keep the order only within a stream, so the result is False for them.
         """
         return not await self._engine.requests.why_order_is_lost(self._writes_require_master, credentials)
 
@@ -500,7 +501,8 @@ class Connection:
 
         `expected` is the `version` of the metadata that you replace; the result's `last` is the new one. Raises
         `WrongExpectedVersion`, and `StreamDeleted` for a hard-deleted stream. A soft-deleted stream comes back, empty:
-        the server then writes the metadata once more, with a limit that hides the old events.
+        the server then writes the metadata once more, with a limit that hides the old events. If a hard-deleted stream
+        had metadata, servers can accept the write although it has no effect.
 
         If no answer comes, the metadata is sent again if `expected` is a number or NO_STREAM; otherwise this raises
         `OutcomeUnknown`. If you cancel it, the metadata may have been written.

@@ -227,7 +227,7 @@ async def open_admitted(
     if admission.keep_order and not await retry(target.keeps_order):
         admission.notice(
             "the target does not keep the order of this user's appends, so they go one at a time; "
-            "a member of $admins, gRPC or --unordered is faster"
+            "--unordered is faster, and from 20.6 on so is gRPC or a member of $admins"
         )
     writer = Writer(pair, entry, admission.selection, on_too_large=on_too_large, notice=admission.notice)
     copier = Copier(writer, await pair.source.resume_after(entry.last), keep_order=admission.keep_order)

@@ -253,6 +253,8 @@ class ChangeOrder:
                 queue.is_flowing
                 and operation.is_append
                 and earlier.operation.is_append
+                # Servers up to 5.0 keep no order between a stream and its metadata.
+                and operation.stream == earlier.operation.stream
                 and request.credentials == earlier.credentials
                 and operation.require_master is earlier.operation.require_master
                 and not (self._current.forwards or earlier.has_lost_call or earlier.operation.has_steps)

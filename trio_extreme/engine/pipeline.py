@@ -3,6 +3,8 @@
 The first append goes alone and is retried like any other, so it finds a leader that takes writes. So does one that has
 to wait for other changes of its stream. The rest is sent in batches. If a node refuses them for now, the work starts
 again at the first refused append, unless a later one is written or in doubt: it would then be stored after that one.
+
+If the server keeps the order only within a stream, an append also goes alone if it follows one to another stream.
 """
 
 from __future__ import annotations
@@ -10,7 +12,7 @@ from __future__ import annotations
 import logging
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import accumulate, takewhile
 from operator import itemgetter
 from typing import NamedTuple
@@ -21,6 +23,7 @@ from trio_extreme.engine.batch import Arguments, Batch, Outcome
 from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.engine.requests import RequestManager
 from trio_extreme.engine.session import Session
+from trio_extreme.engine.write_order import Disorder
 from trio_extreme.errors import AppendsFailed, ConnectionLost, OperationTimedOut, OutcomeUnknown, TrioExtremeError
 from trio_extreme.model.settings import spelling_of
 from trio_extreme.model.values import Credentials, WriteResult
@@ -75,7 +78,7 @@ class Pipeline:
         self._error: TrioExtremeError | None = None
         # The session that was asked whether it keeps the order, and why it does not.
         self._asked: Session | None = None
-        self._reason = ""
+        self._reason: Disorder | None = None
 
     async def run(self) -> list[WriteResult]:
         """Return the result of each append. Raises `AppendsFailed`."""
@@ -116,9 +119,10 @@ class Pipeline:
                 self._error = error
                 return None
             self._asked = session
-            if self._reason:
-                logger.info("append_many sends one append at a time: %s", self._reason)
-        return None if self._reason or self._current.forwards else session
+            if self._reason is not None:
+                unit = "stream" if self._reason is Disorder.ACROSS_STREAMS else "append"
+                logger.info("append_many sends one %s at a time: %s", unit, self._reason.value)
+        return session if self._reason in (None, Disorder.ACROSS_STREAMS) and not self._current.forwards else None
 
     async def _send_batches(self, session: Session) -> None:  # noqa: ASYNC910 - as above
         """Send batches until an append has to go alone, or something fails. Return when all have their outcomes."""
@@ -153,8 +157,12 @@ class Pipeline:
 
     def _take_next(self) -> Sequence[Arguments]:
         """Return the appends of the next batch: none if the first is too large for one, or has no events."""
+        following: Iterable[Arguments] = self._appends[self._next : self._next + self._batch_appends]
+        if self._reason is Disorder.ACROSS_STREAMS:
+            stream = self._appends[self._next - 1][0]
+            following = takewhile(lambda append: append[0] == stream, following)
         # An append without events may take several steps.
-        appends = list(takewhile(itemgetter(1), self._appends[self._next : self._next + self._batch_appends]))
+        appends = list(takewhile(itemgetter(1), following))
         sizes = [len(event.data) + len(event.metadata) for append in appends for event in append[1]]
         if sum(sizes) + _EVENT_OVERHEAD * len(sizes) <= self._batch_bytes:
             return appends

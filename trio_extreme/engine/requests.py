@@ -33,7 +33,7 @@ from trio_extreme.engine.pending import (
     PendingRequest,
 )
 from trio_extreme.engine.stale_refusals import needs_confirmation, refusal_stands
-from trio_extreme.engine.write_order import is_privileged
+from trio_extreme.engine.write_order import Disorder
 from trio_extreme.errors import (
     FrameTooLarge,
     NotMaster,
@@ -180,18 +180,16 @@ class RequestManager:
             if self.servers == server:
                 return value
 
-    async def why_order_is_lost(self, require_master: bool | None, credentials: Credentials | None) -> str:  # noqa: FBT001 - passed on from the caller
-        """Return why the server may reorder these appends if several are under way, or "" if it keeps their order."""
+    async def why_order_is_lost(self, require_master: bool | None, credentials: Credentials | None) -> Disorder | None:  # noqa: FBT001 - passed on from the caller
+        """Return why the server may reorder these appends if several are under way, or None if it keeps their order."""
         if require_master is False or self._current.forwards:
             await trio.lowlevel.checkpoint()
-            return "a follower may pass them on to the leader in another order"
+            return Disorder.FORWARDED
         if self.codec.keeps_order:
             await trio.lowlevel.checkpoint()
-            return ""
-        encoded = self.encode(credentials)
-        is_kept = await is_privileged(partial(self.call, credentials=credentials), encoded.login)
-        self.order.write_order.note(encoded, is_kept=is_kept)
-        return "" if is_kept else "over TCP, servers keep the order only for members of $admins"
+            return None
+        ask = partial(self.call, credentials=credentials)
+        return await self.order.write_order.find_disorder(ask, self.encode(credentials))
 
     def begin(self, operation: Operation[T], credentials: Credentials | None) -> PendingRequest[T] | None:
         """Request a page ahead of time. Returns None if it cannot be sent at once.

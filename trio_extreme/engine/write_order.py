@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from enum import Enum
 from functools import partial
 from typing import Any
 
@@ -11,11 +12,21 @@ import trio
 from trio_extreme.engine.codec import EncodedCredentials
 from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.errors import TrioExtremeError
+from trio_extreme.net.nursery import open_first_error_nursery
 from trio_extreme.operations.base import Operation, RetryLater
 from trio_extreme.operations.checks import CheckAccount, CheckSystemRights
+from trio_extreme.operations.filtering import CheckFilterSupport
 
 MAX_USERS = 1024
 """How many users' results are kept."""
+
+
+class Disorder(Enum):
+    """Why a server may reorder appends that are under way together. The values are for messages."""
+
+    FORWARDED = "a follower may pass them on to the leader in another order"
+    UNPRIVILEGED = "over TCP, servers keep the order only for members of $admins"
+    ACROSS_STREAMS = "servers up to 5.0 keep the order only within a stream"
 
 
 async def is_privileged(ask: Callable[[Operation[Any]], Awaitable[Any]], login: str) -> bool:
@@ -39,9 +50,31 @@ class WriteOrder:
         self._on_kept = on_kept
         # False also while the server is being asked.
         self._is_kept: dict[EncodedCredentials, bool] = {}
+        # None until the server has been asked.
+        self._reorders_streams: bool | None = None
+
+    async def find_disorder(
+        self, ask: Callable[[Operation[Any]], Awaitable[Any]], credentials: EncodedCredentials
+    ) -> Disorder | None:
+        """Return why a TCP server may reorder the appends of a user, if it may. `ask` sends a request as this user."""
+
+        async def ask_version() -> None:
+            traits = await ask(CheckFilterSupport())
+            # Filters came with the release that keeps the order.
+            self._reorders_streams = not traits.filters
+
+        # Both questions share a round trip. If both fail, they do so for the same reason.
+        async with open_first_error_nursery(lambda _: None) as nursery:
+            if self._reorders_streams is None:
+                nursery.start_soon(ask_version)
+            is_kept = await is_privileged(ask, credentials.login)
+        self.note(credentials, is_kept=is_kept)
+        if not is_kept:
+            return Disorder.UNPRIVILEGED
+        return Disorder.ACROSS_STREAMS if self._reorders_streams else None
 
     def is_known_kept(self, credentials: EncodedCredentials) -> bool:
-        """Return whether the order is known to be kept. The first call for a user asks the server."""
+        """Return whether each stream is known to keep its order. The first call for a user asks the server."""
         if self._current.transport.keeps_order:
             return True
         if credentials in self._is_kept:

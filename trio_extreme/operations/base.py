@@ -72,6 +72,8 @@ class Operation(Generic[T]):
     can_be_forwarded = False
     #: The stream whose changes must keep their order with this one; empty if it changes none.
     changed_stream = ""
+    #: The stream that it names, if any. For a write of metadata that is not `changed_stream`.
+    stream = ""
     #: More such streams, for an atomic append.
     other_streams: Sequence[str] = ()
     #: True for an append, and for one that expects neither a number nor NO_STREAM.
