@@ -7,7 +7,7 @@ import trio
 
 from tests.support.helpers import assert_nothing_left
 from tests.support.listening import Seen, listen, running
-from trio_extreme import Acl, NewEvent, Redirected, Settings, StreamMetadata, open_connection
+from trio_extreme import Acl, InvalidArgument, NewEvent, Redirected, Settings, StreamMetadata, open_connection
 from trio_extreme.embedded import User, open_cluster
 from trio_extreme.embedded.cluster.states import State
 from trio_extreme.grpc.channel import Channel
@@ -56,16 +56,16 @@ async def open_scene(grpc, version="23.10", **options):
         yield Scene(cluster, grpc)
 
 
-async def expect_move(scene, conn, node):
+async def expect_move(scene, conn, node, *others):
     """Isolate the node of a connection that only subscribes, and wait for an event from the other side."""
     seen = Seen()
     async with running(listen(conn, seen)):
         await trio.sleep(0.1)
-        scene.cluster.isolate(node)
+        scene.cluster.isolate(node, *others)
         with trio.fail_after(25):
             await scene.append()
             await seen.wait_for(1)
-    assert await scene.node_of(conn) is not node
+    assert await scene.node_of(conn) not in (node, *others)
 
 
 @both_protocols
@@ -178,7 +178,49 @@ async def test_no_new_connection_chooses_an_isolated_follower(grpc, mode, second
                 assert await scene.node_of(conn) is not follower
 
 
+@both_protocols
+@pytest.mark.parametrize("after", [0, 5.5, 9.8])
+async def test_a_follower_that_is_cut_off_with_its_leader_is_left(grpc, after, caplog):
+    async with open_scene(grpc, size=5) as scene, scene.open(mode="read") as conn:
+        await trio.sleep(after)
+        await expect_move(scene, conn, await scene.node_of(conn), scene.cluster.master)
+        assert conn.statistics().reconnects == 1
+        assert_nothing_left(conn)
+    assert caplog.text.count("but its gossip shows no live leader); moving to") == 1
+
+
+@both_protocols
+async def test_no_new_connection_chooses_a_follower_that_is_cut_off_with_its_leader(grpc):
+    async with open_scene(grpc, size=5) as scene:
+        minority = (scene.cluster.master, scene.cluster.replicas[0])
+        scene.cluster.isolate(*minority)
+        await trio.sleep(20)
+        for _ in range(20):
+            async with scene.open(mode="read") as conn:
+                assert await scene.node_of(conn) not in minority
+
+
+async def test_a_majority_cannot_be_isolated():
+    async with open_scene(grpc=False) as scene:
+        with pytest.raises(InvalidArgument, match="others: 2 of 3 nodes are a majority"):
+            scene.cluster.isolate(*scene.cluster.replicas)
+
+
 # --- staying
+
+
+@both_protocols
+@pytest.mark.parametrize("failover_time", [1, 5])
+async def test_restarts_of_the_other_nodes_move_no_connection_to_a_follower(grpc, failover_time, caplog):
+    async with open_scene(grpc, size=5, failover_time=failover_time) as scene, scene.open(mode="read") as conn:
+        cluster = scene.cluster
+        own = await scene.node_of(conn)
+        for node in [each for each in cluster.nodes if each is not own] * 3:
+            cluster.kill(node)
+            await trio.sleep(9)
+            cluster.start(node)
+            await trio.sleep(8)
+        assert (conn.statistics().reconnects, caplog.text) == (0, "")
 
 
 @both_protocols
@@ -200,6 +242,26 @@ async def test_without_a_better_node_it_stays_serves_reads_and_warns(grpc, mode,
         scene.refused.clear()
         await trio.sleep(12)
         assert await scene.node_of(conn) is not node
+
+
+@both_protocols
+async def test_a_follower_whose_gossip_is_late_after_an_election_is_not_left(grpc):
+    async def connect(host, port):
+        # The gossip catches up just when the connection looks for another node.
+        if follower is not None and port not in (follower.port, follower.http_port):
+            follower.members = current
+        return await scene.cluster.connect(host, port)
+
+    follower = None
+    async with open_scene(grpc) as scene:
+        scene.connect = connect
+        async with scene.open(mode="read") as conn:
+            follower = await scene.node_of(conn)
+            current = follower.members
+            late = [each._replace(is_alive=each.state is not State.MASTER) for each in current()]
+            follower.members = lambda: late
+            await trio.sleep(60)
+            assert (follower.members, conn.statistics().reconnects) == (current, 0)
 
 
 async def test_it_does_not_leave_for_a_node_that_accepts_no_connection():
@@ -286,4 +348,15 @@ async def test_a_subscriber_with_a_single_grpc_address_warns(is_leader, caplog):
             scene.cluster.isolate(node)
             await trio.sleep(25)
             assert conn.statistics().reconnects == 0
+    assert "connect with the addresses of all nodes" in caplog.text
+
+
+async def test_a_single_address_of_a_follower_that_is_cut_off_with_its_leader_warns(caplog):
+    async with open_scene(grpc=True, size=5) as scene:
+        follower = scene.cluster.replicas[0]
+        async with scene.open(single=follower) as conn, conn.subscribe_live("people"):
+            scene.cluster.isolate(scene.cluster.master, follower)
+            await trio.sleep(25)
+            assert conn.statistics().reconnects == 0
+    assert "its gossip shows no live leader" in caplog.text
     assert "connect with the addresses of all nodes" in caplog.text

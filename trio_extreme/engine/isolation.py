@@ -2,7 +2,8 @@
 
 Such a node keeps its connections and subscriptions, answers heartbeats and serves reads, but gets no new events.
 
-Rule 1: the only reliable sign is that the node's own state stays leaderless. Who is listed as alive says nothing.
+Rule 1: the signs are that the node's own state stays leaderless, or that its gossip keeps showing no live leader. A
+follower that is cut off together with its leader shows only the second. The number of live nodes says nothing.
 Rule 2: a check that fails shows nothing, and a node is left only for one that accepts connections.
 Rule 3: a healthy session makes at most one request for this in `CHECK_INTERVAL`.
 """
@@ -13,6 +14,7 @@ import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from math import inf
+from typing import NamedTuple
 
 import trio
 
@@ -44,6 +46,21 @@ _MAX_SOURCES = 20
 _PROBED_STREAM = "trio_extreme-leader-check"
 
 
+class _Finding(NamedTuple):
+    """The result of a check."""
+
+    state: str
+    #: False if the node's gossip shows no live leader.
+    sees_leader: bool = True
+
+    @property
+    def is_leaderless(self) -> bool:
+        return self.state in LEADERLESS or not self.sees_leader
+
+    def __str__(self) -> str:
+        return self.state if self.state in LEADERLESS else f"{self.state}, but its gossip shows no live leader"
+
+
 class IsolationWatch:
     """The checks of one session."""
 
@@ -61,7 +78,8 @@ class IsolationWatch:
     async def run(self) -> None:
         """Return when the session is being left."""
         while True:
-            if await self._next_state(CHECK_INTERVAL) in LEADERLESS and await self._watch_leaderless():
+            state = await self._next_state(CHECK_INTERVAL)
+            if state is not None and state.is_leaderless and await self._watch_leaderless():
                 return
 
     async def _watch_leaderless(self) -> bool:
@@ -76,7 +94,7 @@ class IsolationWatch:
                 if reminder is None and trio.current_time() - seen >= LONGEST_ELECTION:
                     break
                 continue
-            if state not in LEADERLESS:
+            if not state.is_leaderless:
                 if reminder is not None:
                     logger.info("the node at %s has a leader again", self._address)
                 break
@@ -90,7 +108,7 @@ class IsolationWatch:
                 self._warn(state, seen - since)
         return False
 
-    def _warn(self, state: str, seconds: float) -> None:
+    def _warn(self, state: _Finding, seconds: float) -> None:
         if self._nodes.is_cluster:
             remedy = "no other node with a leader can be reached"
         elif self._node is None:
@@ -108,7 +126,7 @@ class IsolationWatch:
 
     # --- moving
 
-    async def _leave(self, state: str) -> bool:
+    async def _leave(self, state: _Finding) -> bool:
         """Begin to move to a better node, and return whether there is one."""
         if self._node is None:
             return False
@@ -116,12 +134,17 @@ class IsolationWatch:
             return await self._move(state)
         return False
 
-    async def _move(self, state: str) -> bool:
+    async def _move(self, state: _Finding) -> bool:
         target: NodeAddress | None = None
         if self._nodes.is_cluster and (target := await self._nodes.discovery.find_other(self._endpoint)) is None:
             return False
         address = only_node(self._settings) if target is None else target.address
         await trio.aclose_forcefully(await open_stream(self._settings, self._connect, address, is_first=False))
+        if state.state not in LEADERLESS:
+            # An election may have ended just now. The gossip of this node needs a moment to show that.
+            again = await self._next_state(_RECHECK_INTERVAL)
+            if again is None or not again.is_leaderless:
+                return False
         if self._current.session is self._session:
             logger.warning(
                 "the node at %s has lost its cluster (its state stays %s); moving to %s", self._address, state, address
@@ -132,7 +155,7 @@ class IsolationWatch:
 
     # --- the node's own state
 
-    async def _next_state(self, seconds: float) -> str | None:
+    async def _next_state(self, seconds: float) -> _Finding | None:
         """Return the state of the node after about this time, or None if it is unknown."""
         if self._session.has_gossip:
             # With a single address there is nowhere to go, which is not worth a request of its own.
@@ -143,7 +166,7 @@ class IsolationWatch:
             return await self._ask_over_tcp()
         return None
 
-    async def _ask_over_tcp(self) -> str | None:
+    async def _ask_over_tcp(self) -> _Finding | None:
         if self._may_lead:
             # Servers may check the user's rights before they look at their own state.
             with suppress(NotMaster, AccessDenied, NotAuthenticated):
@@ -151,22 +174,22 @@ class IsolationWatch:
             self._may_lead = False
         return await self._ask_web()
 
-    async def _ask_leader(self) -> str | None:
+    async def _ask_leader(self) -> _Finding | None:
         """Make a read that requires the leader. It needs no other connection, and the stream need not exist."""
         probe = ReadEvent(_PROBED_STREAM, 0, resolve_links=False, require_master=True)
         with trio.move_on_after(self._settings.attempt_timeout):  # noqa: ASYNC912 - the answer is awaited
             try:
                 await self._session.ask(probe, self._current.credentials)
             except RetryLater as later:
-                return None if later.is_busy else "Unknown"
+                return None if later.is_busy else _Finding("Unknown")
             except (NotMaster, AccessDenied, NotAuthenticated):
                 raise
             except TrioExtremeError as error:
-                return "Leader" if isinstance(error, ServerError) else None
-            return "Leader"
+                return _Finding("Leader") if isinstance(error, ServerError) else None
+            return _Finding("Leader")
         return None
 
-    async def _ask_web(self) -> str | None:
+    async def _ask_web(self) -> _Finding | None:
         """Read the gossip at the node itself, or at a seed if its web port cannot be reached."""
         if not self._sources:
             self._add_source(None if self._node is None else self._node.web)
@@ -199,9 +222,9 @@ class IsolationWatch:
         tls = bool(self._settings.tls)
         return next((member for member in members if member.endpoint(tls=tls) == self._endpoint), None)
 
-    def _state_in(self, members: Sequence[Member], *, is_own: bool) -> str | None:
+    def _state_in(self, members: Sequence[Member], *, is_own: bool) -> _Finding | None:
         """Return the state of the node, if this gossip knows it. A node always lists itself as alive."""
         # A node that has restarted can be listed twice.
         alive = [member for member in members if member.is_alive]
         member = self._find_in(alive) or (alive[0] if is_own and len(alive) == 1 else None)
-        return None if member is None else member.state
+        return None if member is None else _Finding(member.state, any(each.is_master for each in alive))
