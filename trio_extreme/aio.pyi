@@ -160,7 +160,8 @@ class Connection:
     async def keeps_order(self, *, credentials: Credentials | None=None) -> bool:
         """Return whether the server stores this user's appends in the order they were sent, if several are under way.
 
-        A leader does over gRPC. Over TCP it does for members of `$admins`, and if it is insecure.
+        A leader does over gRPC. Over TCP it does for members of `$admins`, and if it is insecure. Servers up to 5.0
+        keep the order only within a stream, so the result is False for them.
         """
 
     async def delete_stream(self, stream: str, *, expected: int, hard: bool=False, require_master: bool | None=None, credentials: Credentials | None=None) -> DeleteResult:
@@ -286,7 +287,8 @@ class Connection:
 
         `expected` is the `version` of the metadata that you replace; the result's `last` is the new one. Raises
         `WrongExpectedVersion`, and `StreamDeleted` for a hard-deleted stream. A soft-deleted stream comes back, empty:
-        the server then writes the metadata once more, with a limit that hides the old events.
+        the server then writes the metadata once more, with a limit that hides the old events. If a hard-deleted stream
+        had metadata, servers can accept the write although it has no effect.
 
         If no answer comes, the metadata is sent again if `expected` is a number or NO_STREAM; otherwise this raises
         `OutcomeUnknown`. If you cancel it, the metadata may have been written.
@@ -625,6 +627,16 @@ class Admin:
 
         Raises `GroupNotFound`. Raises `Unsupported` if you pass `stop_at` to a server before 20.10, because such a
         server would replay all parked events.
+        """
+
+    async def truncate_parked(self, stream: str, group: str, *, stop_at: int | None=None, credentials: Credentials | None=None) -> None:
+        """Discard the parked events of a persistent subscription (group), without delivering them again.
+
+        The events stay in their own streams. With `stop_at`, only the events before that event number in the parked
+        stream are discarded. Events that are parked later are never affected. Reads of the parked stream can still show
+        the discarded events for a moment after this call has returned.
+
+        Raises `GroupNotFound`. Raises `Unsupported` for a server before 26.1.1, and unless the settings use gRPC.
         """
 
     async def __aenter__(self) -> Self:

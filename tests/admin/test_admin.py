@@ -368,6 +368,7 @@ ACTIONS = {
     "groups": lambda admin: admin.groups(),
     "group": lambda admin: admin.group("jobs", "work"),
     "replay_parked": lambda admin: admin.replay_parked("jobs", "work", stop_at=1),
+    "truncate_parked": lambda admin: admin.truncate_parked("jobs", "work", stop_at=1),
 }
 
 
@@ -379,6 +380,8 @@ def usual_cases():
     for name, grpc, of_all in product(ACTIONS, (False, True), (False, True)):
         if (name in DEPLOYING and (grpc or of_all)) or (grpc and of_all and name != "create_user"):
             continue
+        if name == "truncate_parked" and not grpc:
+            continue
         is_usual = not of_all and name not in DEPLOYING and (not grpc or name in ("create_user", "projection_state"))
         yield pytest.param(name, grpc, of_all, marks=() if is_usual else pytest.mark.long)
 
@@ -388,7 +391,8 @@ def usual_cases():
 async def test_cancelled_at_each_step(name, grpc, of_all, autojump_clock):
     """Nothing stays open, and the next call is answered."""
     streams = []
-    async with open_node(port=None, version="20.10", projections=True) as node:
+    version = "26.2" if name == "truncate_parked" else "20.10"
+    async with open_node(port=None, version=version, projections=True) as node:
         async with open_connection(node.settings, connect=node.connect) as conn:
             await conn.create_persistent("jobs", "work")
 

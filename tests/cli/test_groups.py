@@ -158,3 +158,25 @@ def test_a_missing_group_is_reported_over_http(admin):
     assert "there are no groups" in admin("group list nowhere").err
     for command in ("info", "replay-parked"):
         admin("group", command, "nowhere", "group").assert_fails(1, "Try: trio-extreme group create nowhere group")
+
+
+def test_parked_events_are_discarded_after_a_confirmation(cli, start_server, monkeypatch):
+    server = start_server(version="26.2")
+    monkeypatch.setenv("TRIO_EXTREME_URL", f"esdb://admin:changeit@127.0.0.1:{server.http_port}?tls=false")
+    server.append("jobs", *[NewEvent("Asked") for _ in range(4)])
+    park(server, "jobs", 1, 2, 3)
+    cli("group truncate-parked jobs group").assert_fails(2, "add --yes")
+    result = run_on_terminal("group truncate-parked jobs group", typed="n\n")
+    assert (result.code, "all parked events will never be delivered" in result.out) == (1, True)
+    assert run_on_terminal("group truncate-parked jobs group --stop-at 1", typed="y\n").code == 0
+    assert cli("group parked jobs group --format %n").out == "23"
+    result = cli("group truncate-parked jobs group --yes")
+    assert result.json() == {"stream": "jobs", "group": "group", "result": "truncated"}
+    assert cli("group parked jobs group").err == "nothing is parked\n"
+    result = run_on_terminal("group truncate-parked jobs other")
+    assert (result.code, "Try: trio-extreme group create jobs other" in result.out) == (1, True)
+
+
+def test_an_old_server_cannot_discard_parked_events(admin):
+    admin("group create jobs group")
+    admin("group truncate-parked jobs group --yes").assert_fails(1, "26.1.1")

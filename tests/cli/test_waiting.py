@@ -30,6 +30,7 @@ ARGUMENTS = {
     "append": "s T {{}}",
     "copy": "{url} {url}",
     "group delete": "s g --yes",
+    "group truncate-parked": "s g --yes",
     "meta set": "s --max-count 1",
     "translate": "{url} {url} 1@s",
     "user update": "jane --name Jane",

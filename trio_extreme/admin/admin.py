@@ -337,3 +337,16 @@ class Admin:
         server would replay all parked events.
         """
         await self._sender.send(groups.replay_parked(stream, group, stop_at), credentials)
+
+    async def truncate_parked(
+        self, stream: str, group: str, *, stop_at: int | None = None, credentials: Credentials | None = None
+    ) -> None:
+        """Discard the parked events of a persistent subscription (group), without delivering them again.
+
+        The events stay in their own streams. With `stop_at`, only the events before that event number in the parked
+        stream are discarded. Events that are parked later are never affected. Reads of the parked stream can still show
+        the discarded events for a moment after this call has returned.
+
+        Raises `GroupNotFound`. Raises `Unsupported` for a server before 26.1.1, and unless the settings use gRPC.
+        """
+        await self._sender.send(groups.truncate_parked(stream, group, stop_at), credentials)

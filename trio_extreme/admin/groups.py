@@ -8,18 +8,21 @@ from http import HTTPStatus
 from typing import Any
 
 from trio_extreme.admin import answers
-from trio_extreme.admin.grpc import FAILURES, Grpc, Unexplained
+from trio_extreme.admin.grpc import FAILURES, Grpc, NotOverGrpc, Unexplained
 from trio_extreme.admin.http import Web
 from trio_extreme.admin.operation import Operation
 from trio_extreme.admin.requests import AdminRequest, Refusal, about_group, escape
 from trio_extreme.errors import GroupNotFound, Unsupported
 from trio_extreme.model.groups import GroupDetails, GroupSummary
 from trio_extreme.model.values import ALL, MAX_NUMBER, check_integer, utf8_size
+from trio_extreme.operations.base import Feature
 
 # The servers refuse to list the groups of a stream that has none.
 _LISTING = AdminRequest("listing groups", "GET", "/subscriptions")
 
 _REFUSES_SECOND_REPLAY = (26, 2)
+
+_TRUNCATING = Feature("the truncation of parked events", "26.1.1")
 
 
 def list_all(stream: str | None) -> Operation[list[GroupSummary]]:
@@ -53,7 +56,7 @@ def look_up(stream: str, group: str) -> Operation[GroupDetails]:
 def replay_parked(stream: str, group: str, stop_at: int | None) -> Operation[None]:
     page = "/replayParked"
     if stop_at is not None:
-        check_integer("stop_at", stop_at, 0, MAX_NUMBER - 1, wanted="the number of a parked event, from 0 up")
+        _check_stop_at(stop_at)
         page += f"?stopAt={stop_at}"
     request = about_group("replaying the parked events of", stream, group, "POST", page)
     # After a replay up to 0, a group ignores all later ones. It would replay nothing, so only the group is looked for.
@@ -77,17 +80,48 @@ def replay_parked(stream: str, group: str, stop_at: int | None) -> Operation[Non
         if instead is not None:
             await instead.over_grpc(grpc)
             return
-        limit: dict[str, Any] = {"no_limit": {}} if stop_at is None else {"stop_at": stop_at}
-        try:
-            async with _explaining(grpc, stream, group):
-                await grpc.send(request, "PersistentSubscriptions/ReplayParked", **_name(stream, group), **limit)
-        except Unexplained:
-            # The group exists, which leaves one reason for a refusal.
-            if not await grpc.may_be_at_least(_REFUSES_SECOND_REPLAY):  # noqa: ASYNC120 - a cancellation makes the error moot
-                raise
-            raise grpc.call.mark_temporary(request.error_for(Refusal.REPLAYING, "", "", ())) from None
+        await _change_parked(grpc, request, "PersistentSubscriptions/ReplayParked", (stream, group), stop_at)
 
     return Operation(request, over_http, over_grpc)
+
+
+def truncate_parked(stream: str, group: str, stop_at: int | None) -> Operation[None]:
+    if stop_at is not None:
+        _check_stop_at(stop_at)
+    request = about_group("truncating the parked events of", stream, group, "POST", "")
+
+    async def over_http(web: Web) -> None:
+        info = await web.exchange("GET", "/info")
+        version = answers.read_version(info.status, info.body)
+        raise _TRUNCATING.missing() if version and version < (26, 1) else _TRUNCATING.missing_over_tcp()
+
+    async def over_grpc(grpc: Grpc) -> None:
+        try:
+            await _change_parked(grpc, request, "PersistentSubscriptions/TruncateParked", (stream, group), stop_at)
+        except NotOverGrpc as gap:
+            if isinstance(gap.error, Unsupported):
+                raise _TRUNCATING.missing() from None
+            raise
+
+    return Operation(request, over_http, over_grpc, needs_grpc=True)
+
+
+def _check_stop_at(stop_at: int) -> None:
+    check_integer("stop_at", stop_at, 0, MAX_NUMBER - 1, wanted="the number of a parked event, from 0 up")
+
+
+async def _change_parked(
+    grpc: Grpc, request: AdminRequest, method: str, names: tuple[str, str], stop_at: int | None
+) -> None:
+    limit: dict[str, Any] = {"no_limit": {}} if stop_at is None else {"stop_at": stop_at}
+    try:
+        async with _explaining(grpc, *names):
+            await grpc.send(request, method, **_name(*names), **limit)
+    except Unexplained:
+        # The group exists, which leaves one reason for a refusal.
+        if not await grpc.may_be_at_least(_REFUSES_SECOND_REPLAY):  # noqa: ASYNC120 - a cancellation makes the error moot
+            raise
+        raise grpc.call.mark_temporary(request.error_for(Refusal.REPLAYING, "", "", ())) from None
 
 
 def _name(stream: str, group: str) -> dict[str, Any]:

@@ -27,6 +27,8 @@ class Operation(Generic[T]):
     request: AdminRequest
     over_http: Callable[[Web], Awaitable[T]]
     over_grpc: Callable[[Grpc], Awaitable[T]]
+    #: True if the web interface cannot do it. `over_http` then only explains that to a user without gRPC.
+    needs_grpc: bool = False
 
 
 def change(request: AdminRequest, method: str, /, **options: Any) -> Operation[None]:

@@ -62,7 +62,7 @@ class Routes:
             if node.web.address == node.grpc.address:
                 raise
             error = failure
-        if await web.is_offered():
+        if not operation.needs_grpc and await web.is_offered():
             return await operation.over_http(web)
         raise error
 
@@ -94,7 +94,7 @@ class Routes:
                 if isinstance(gap.error, ConnectFailed):
                     raise gap.error from None
                 raise
-        if await web.is_offered():
+        if not operation.needs_grpc and await web.is_offered():
             if changes:
                 await web.require_leader()
             return await operation.over_http(web)

@@ -160,6 +160,10 @@ _REPLAY_EPILOG = f"""\
 Keys of the JSON line: stream, group, result ("replayed").
 {WEB_EPILOG}"""
 
+_TRUNCATE_EPILOG = f"""\
+Keys of the JSON line: stream, group, result ("truncated").
+{WEB_EPILOG}"""
+
 
 @group.command("parked", short_help="Print the events that a group has parked.", epilog=_PARKED_EPILOG)
 @stream_or_log_argument
@@ -223,6 +227,28 @@ async def replay_parked(admin: Admin, *, stream: str, group: str, stop_at: int |
     await admin.replay_parked(stream, group, stop_at=stop_at)
     sentence = f"group {group} of stream {stream} sends its parked events again"
     await report_change({"stream": stream, "group": group, "result": "replayed"}, sentence)
+
+
+@group.command("truncate-parked", short_help="Discard parked events.", epilog=_TRUNCATE_EPILOG)
+@stream_or_log_argument
+@group_argument
+@click.option("--stop-at", type=click.IntRange(min=1), metavar="N", help="Keep event N and later ones parked.")
+@yes_option
+@admin_options
+async def truncate_parked(admin: Admin, *, stream: str, group: str, stop_at: int | None, yes: bool) -> None:
+    """Discard the parked events of a group, without sending them again. `group parked` prints N as `parked`.
+
+    It needs a server from 26.1.1, and gRPC. On a terminal it asks for confirmation. Elsewhere it needs --yes.
+    """
+    which = "all parked events" if stop_at is None else f"the parked events before number {stop_at}"
+    if not yes:
+        # A wrong name or address should fail before the question.
+        await admin.group(stream, group)
+        notice(f"Group {group} of stream {stream}: {which} will never be delivered. They stay in their streams.")
+        await confirm("Discard them?")
+    await admin.truncate_parked(stream, group, stop_at=stop_at)
+    sentence = f"group {group} of stream {stream} has discarded {which}"
+    await report_change({"stream": stream, "group": group, "result": "truncated"}, sentence)
 
 
 # --- the state of groups
