@@ -312,6 +312,7 @@ def simulation(session: nox.Session) -> None:
     session.run("python", "-m", "tests.simulation", "--minutes", "5", "--jobs", "2", "--cluster")
     session.run("python", "-m", "tests.simulation", "--minutes", "2", "--jobs", "2", "--listen")
     session.run("python", "-m", "tests.simulation", "--minutes", "2", "--jobs", "2", "--proxy")
+    session.run("python", "-m", "tests.simulation", "--minutes", "1", "--jobs", "2", "--recreate")
 
 
 @nox.session(python=LOWEST_PYTHON)

@@ -24,6 +24,7 @@ from tests.simulation.elections import simulate_elections
 from tests.simulation.listening import simulate_listeners
 from tests.simulation.pinning import pin
 from tests.simulation.proxied import simulate_proxy
+from tests.simulation.recreations import simulate_recreations
 from tests.simulation.simulation import simulate
 from tests.simulation.stalled_listening import simulate_stalls
 
@@ -33,6 +34,7 @@ OTHER_DAYS = {
     "elect": simulate_elections,
     "listen": simulate_listeners,
     "proxy": simulate_proxy,
+    "recreate": simulate_recreations,
     "stall": simulate_stalls,
 }
 
@@ -113,6 +115,7 @@ def _parser() -> argparse.ArgumentParser:
         ("elect", "short days of elections, over both protocols"),
         ("listen", "days of listeners"),
         ("proxy", "days behind a proxy, whose server restarts, freezes, is upgraded or is restored"),
+        ("recreate", "days on which soft-deleted streams are recreated, over both protocols"),
         ("stall", "days on which the handlers and stores of listeners hang or fail for minutes"),
     ):
         kinds.add_argument(f"--{kind}", dest="kind", action="store_const", const=kind, default="", help=words)

@@ -1,10 +1,11 @@
 """Days of a cluster: masters die or stand still, nodes lose each other and their clients, and replicas lag.
 
-On most days one node dies for good, and the other two continue. One connection wants the master and another one a
+On most days one node dies for good, and the others continue. One connection wants the master and another one a
 replica. Writers of the soak append through the first, and consumers follow through both. At the end their records are
 compared with the cluster's events. On half of the days, streams are hard-deleted and the nodes scavenge.
 
 At the end of each day, the node of one connection is cut off from the others for good, and that connection must go on.
+Every fourth day has five nodes. The master is then cut off together with the replica that a connection uses.
 """
 
 from __future__ import annotations
@@ -47,13 +48,14 @@ class _ClusterDay(Day):
         super().__init__(seed, "cluster")
         self.ledger = Ledger(self.trace.problem)
         self._cluster: Cluster
+        self._size = 5 if seed % 4 == 1 else 3
         # Nodes that no client reaches, and the one that never comes back.
         self._cut_off: dict[Node, None] = {}
         self._dead: Node | None = None
 
     async def play(self) -> None:
         random = self.random_source("cluster")
-        async with open_cluster(3, port=None, random=random, now=wall_clock) as self._cluster:
+        async with open_cluster(self._size, port=None, random=random, now=wall_clock) as self._cluster:
             async with self._connected("write") as writing, self._connected("read") as reading:
                 await self._write_and_consume(writing, reading)
                 stored = {stream: await self._read(writing, stream) for stream in STREAMS}
@@ -129,19 +131,22 @@ class _ClusterDay(Day):
             # The other side needs a majority.
             self._cluster.start(self._dead)
         await trio.sleep(random.uniform(2, 12))
-        conn = random.choice((writing, reading))
-        node = next(node for node in self._cluster.nodes if node.port == conn._engine._nodes.address.port)
+        conns = [random.choice((writing, reading))] if self._size == 3 else [writing, reading]
+        ports = sorted({conn._engine._nodes.address.port for conn in conns})
+        nodes = [node for node in self._cluster.nodes if node.port in ports]
         async with trio.open_nursery() as nursery:
             for writer in writers:
                 nursery.start_soon(writer.run, enough)
             await trio.sleep(random.uniform(0, 0.5))
-            self.trace.note("weather", f"partition {node.port}")
-            self._cluster.isolate(node)
+            self.trace.note("weather", f"partition {' and '.join(map(str, ports))}")
+            self.counts["pairs"] += len(nodes) == 2 and self._cluster.master in nodes
+            self._cluster.isolate(*nodes)
             await trio.sleep(0.5)
             enough.set()
             await trio.sleep(MOVE_TIME - 0.5)
-            if any(each._engine._nodes.address.port == node.port for each in (writing, reading)):
-                self.trace.problem(f"a connection has stayed on {node.port}, which has lost its cluster")
+            for conn in (writing, reading):
+                if (port := conn._engine._nodes.address.port) in ports:
+                    self.trace.problem(f"a connection has stayed on {port}, which has lost its cluster")
         self.counts["partitions"] += 1
         await self._check_progress(writers[2], reading, "the partition")
 

@@ -8,6 +8,7 @@ import pytest
 from tests.simulation.bugs import planted
 from tests.simulation.bugs_clusters import master_not_followed
 from tests.simulation.clusters import FAULTS, simulate_cluster
+from trio_extreme.engine.gossip import LEADERLESS
 
 pytestmark = pytest.mark.slow
 
@@ -22,6 +23,7 @@ def test_clients_recover_from_every_fault_of_a_node(seeds):
     # It did not pass because nothing happened.
     assert all(counts[fault] >= len(days) // 2 for fault in FAULTS)
     assert min(day.counts["acknowledged"] for day in days) > 300
+    assert counts["pairs"] >= max(1, len(days) // 8)
     assert max(day.counts["redirects"] for day in days) > 5
 
 
@@ -55,8 +57,14 @@ def test_an_append_that_breaks_scavenges_is_found_within_twenty_seeds():
 
 
 def test_a_connection_that_stays_on_an_isolated_node_is_found(monkeypatch):
-    monkeypatch.setattr("trio_extreme.engine.isolation.LEADERLESS", ())
+    monkeypatch.setattr("trio_extreme.engine.isolation._Finding.is_leaderless", False)
     assert any("has lost its cluster" in problem for problem in simulate_cluster(FEW[0]).problems)
+
+
+def test_a_connection_that_stays_on_a_follower_without_a_leader_is_found(monkeypatch):
+    only_own_state = property(lambda finding: finding.state in LEADERLESS)
+    monkeypatch.setattr("trio_extreme.engine.isolation._Finding.is_leaderless", only_own_state)
+    assert any("has lost its cluster" in problem for problem in simulate_cluster(FEW[1]).problems)
 
 
 def test_an_isolated_leader_with_many_held_replies_still_answers():

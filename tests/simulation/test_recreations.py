@@ -1,0 +1,28 @@
+"""Days of recreated streams: subscriptions, listeners and commands miss no event."""
+
+from collections import Counter
+
+import pytest
+
+from tests.simulation.recreations import simulate_recreations
+
+pytestmark = pytest.mark.slow
+
+FEW = range(10)
+
+
+@pytest.mark.parametrize("seeds", [FEW, pytest.param(range(300), marks=pytest.mark.long)], ids=len)
+def test_no_event_is_missed(seeds):
+    days = [simulate_recreations(seed) for seed in seeds]
+    assert {day.seed: day.problems for day in days if day.problems} == {}
+    counts = sum((day.counts for day in days), Counter())
+    assert all(counts[name] > 3 * len(days) for name in ("recreations", "with skipped pushes", "cuts"))
+
+
+@pytest.mark.parametrize(
+    ("name", "problem"),
+    [("reading.catch_up.GAP_TIMEOUT", "a consumer"), ("aggregates.loading.RECREATION_TIMEOUT", "a command")],
+)
+def test_a_client_that_believes_the_first_read_is_found(name, problem, monkeypatch):
+    monkeypatch.setattr(f"trio_extreme.{name}", 0)
+    assert any(problem in each for seed in FEW for each in simulate_recreations(seed).problems)
