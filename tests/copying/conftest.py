@@ -27,10 +27,15 @@ class Servers:
     new_node: Node
     old_clock: Clock
     notices: list[str] = field(default_factory=list)
+    #: The notices about speed, of which every copy to an old server has one.
+    slowdowns: list[str] = field(default_factory=list)
+
+    def note(self, text):
+        (self.slowdowns if "so they go one at a time" in text else self.notices).append(text)
 
     def open(self, *, back=False, **options):
         source, target = (self.new, self.old) if back else (self.old, self.new)
-        return open_copier(source, target, on_notice=self.notices.append, **options)
+        return open_copier(source, target, on_notice=self.note, **options)
 
     async def copy(self, **options):
         """Copy everything that is there."""
@@ -55,7 +60,7 @@ class Servers:
         return [(event.number, event.type) async for event in reader]
 
     def said(self, text):
-        return any(text in notice for notice in self.notices)
+        return any(text in notice for notice in self.notices + self.slowdowns)
 
 
 @pytest.fixture
