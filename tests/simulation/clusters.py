@@ -56,8 +56,7 @@ class _ClusterDay(Day):
     async def play(self) -> None:
         random = self.random_source("cluster")
         async with open_cluster(self._size, port=None, random=random, now=wall_clock) as self._cluster:
-            mode = "read" if self._size == 3 else "replica"
-            async with self._connected("write") as writing, self._connected(mode) as reading:
+            async with self._connected("write") as writing, self._connected("read") as reading:
                 await self._write_and_consume(writing, reading)
                 stored = {stream: await self._read(writing, stream) for stream in STREAMS}
                 self._check_master(writing)

@@ -160,7 +160,7 @@ class IsolationWatch:
         if self._session.has_gossip:
             # With a single address there is nowhere to go, which is not worth a request of its own.
             members = await self._session.next_gossip(inf if self._node is None else seconds)
-            return self._state_in(members, is_own=True)
+            return self._finding_in(members, is_own=True)
         await trio.sleep(seconds)
         with background_check("the node's state"):
             return await self._ask_over_tcp()
@@ -201,7 +201,7 @@ class IsolationWatch:
             tried.append(source)
             with background_check("a node's gossip"):
                 members = await self._nodes.discovery.ask(source)
-                if (state := self._state_in(members, is_own=False)) is not None:
+                if (state := self._finding_in(members, is_own=False)) is not None:
                     return state
                 if member := self._find_in(members):
                     # Another node lists it as dead, so its own gossip is worth further requests.
@@ -222,9 +222,13 @@ class IsolationWatch:
         tls = bool(self._settings.tls)
         return next((member for member in members if member.endpoint(tls=tls) == self._endpoint), None)
 
-    def _state_in(self, members: Sequence[Member], *, is_own: bool) -> _Finding | None:
+    def _finding_in(self, members: Sequence[Member], *, is_own: bool) -> _Finding | None:
+        state = self._state_in(members, is_own=is_own)
+        return None if state is None else _Finding(state, any(each.is_alive and each.is_master for each in members))
+
+    def _state_in(self, members: Sequence[Member], *, is_own: bool) -> str | None:
         """Return the state of the node, if this gossip knows it. A node always lists itself as alive."""
         # A node that has restarted can be listed twice.
         alive = [member for member in members if member.is_alive]
         member = self._find_in(alive) or (alive[0] if is_own and len(alive) == 1 else None)
-        return None if member is None else _Finding(member.state, any(each.is_master for each in alive))
+        return None if member is None else member.state
