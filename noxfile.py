@@ -28,13 +28,13 @@ PATIENT = ["-o", "faulthandler_timeout=1800"]
 # flake8-async knows Trio better than ruff's ASYNC rules do. ASYNC114 and ASYNC128 are left out: they misfire where a
 # task_status is handed on.
 ASYNC_RULES = [*range(100, 107), 109, 110, 113, 116, *range(118, 124), 900, 912]
-# Every public coroutine is a checkpoint. Tests, scripts and the helpers in these places need not be.
+# Every public coroutine is a checkpoint. Tests, scripts and the internal modules in these places need not be, because
+# their callers are checkpoints.
 CHECKPOINT_RULES = [910, 911]
 INTERNAL = re.compile(
     r"^(tests|benchmarks|examples)/|/(cli|browsing|faces|grpc)/|/copying/(?!copier)|/checkpoint_kit"
     r"|/engine/isolation|/net/names"
-    r"|/listeners/(control|error_handling|\w*runner|lag|parking|reaching|visits|source|transactions|group|partitions/)"
-    r"|/listeners/(dead_letters/|resets)|/checkpoints/(sql|drivers)/"
+    r"|/listeners/(?!listener\.|fanout\.)|/checkpoints/(sql|drivers)/"
     r"|/aggregates/(appending|conflicts|loading|outages|turns)|/client/probing"
     r"|/admin/(?!admin\.)|/embedded/(projections/own/|web/projection_pages)|/engine/pipeline|/reading/errand"
 )

@@ -63,7 +63,7 @@ _MOVED = {
 """Each former module, with those that have its names today."""
 
 _STILL_THERE = ("admin", "listeners.handlers", "listeners.progress")
-"""These former modules still exist, with other contents. Each calls `enter` when it is imported."""
+"""These former modules still exist, with other contents. Each is passed to `enter` when it is imported."""
 
 
 class _Remains:

@@ -145,7 +145,7 @@ class Reading:
         return event.number % 2
 
     def open(self, number, after=-1):
-        return self._stack.enter_context(self.feeds.open_queue(number, after))
+        return self._stack.enter_context(self.feeds.open_queue(number, after, lambda: None))
 
     def drain(self, queue, seconds=0):
         async def run():

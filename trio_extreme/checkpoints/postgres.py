@@ -11,7 +11,8 @@ from trio_extreme.checkpoints.sql.driver_session import DriverSession
 from trio_extreme.checkpoints.sql.driver_store import DriverStore
 from trio_extreme.checkpoints.sql.session import SqlTransaction, Statement, check_statement
 
-_COUNT, _ROWS = attrgetter("rowcount"), methodcaller("fetchall")
+_COUNT = attrgetter("rowcount")
+_ROWS = methodcaller("fetchall")
 
 
 class PostgresTransaction(SqlTransaction):

@@ -120,7 +120,7 @@ class SqliteCheckpoints(SqlCheckpoints[SqliteTransaction]):
                 done = await work(db)
                 if not done:
                     raise RollBack
-        return done  # noqa: ASYNC910 - `work` was awaited
+        return done
 
     @asynccontextmanager
     async def _open(self, name: str) -> AsyncIterator[Session]:
@@ -185,7 +185,8 @@ class _SqliteSession(Session):
         return CheckpointError(msg)
 
     def connect(self, setup: str) -> None:
-        self._db = db = sqlite3.connect(self._path, timeout=0, isolation_level=None, check_same_thread=False)
+        db = sqlite3.connect(self._path, timeout=0, isolation_level=None, check_same_thread=False)
+        self._db = db
         try:
             if self.name == OBSERVER:
                 self._load()

@@ -1,1 +1,8 @@
 """Listeners, which call a handler for each event, and the stores that keep their checkpoints."""
+
+from trio_extreme.former_pickles import enter, upgraded
+from trio_extreme.listeners import handlers
+
+# `former_pickles` looks up names in `handlers`, which therefore must not import it.
+enter(handlers.__name__)
+upgraded(handlers.Handlers)

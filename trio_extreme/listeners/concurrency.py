@@ -22,28 +22,15 @@ from typing import Any
 
 import trio
 
-from trio_extreme.errors import InvalidArgument
 from trio_extreme.listeners.backlogs import Backlogs
-from trio_extreme.listeners.control import StopSignal
-from trio_extreme.listeners.dead_letters.queues import KeyQueues
 from trio_extreme.listeners.delivery import (
-    MAX_CONCURRENCY,
-    BatchDelivery,
     CheckpointedHandler,
     Delivery,
-    SharedCheckpointDelivery,
-    SharedTransactionDelivery,
-    check_event_count,
 )
-from trio_extreme.listeners.error_handling import Append
-from trio_extreme.listeners.handlers import Handlers, InTurn
-from trio_extreme.listeners.on_error import OnError, Park, last_resort
-from trio_extreme.listeners.parking import without_own_links
-from trio_extreme.listeners.progress import Progress, is_before
+from trio_extreme.listeners.progress import is_before
 from trio_extreme.listeners.retry_logging import log_further_error
-from trio_extreme.listeners.transactions import TransactionalProgress
 from trio_extreme.model.events import Event
-from trio_extreme.model.values import ALL, Position
+from trio_extreme.model.values import Position
 from trio_extreme.net.nursery import open_first_error_nursery
 
 QUEUED_PER_WORKER = 4
@@ -55,8 +42,11 @@ MAX_EVENTS = 10_000
 MAX_BYTES = 32 * 1024 * 1024
 """The size of the unfinished events, with their metadata, at which no more are taken."""
 
-_SLOW_SECONDS, _SLOW_FACTOR = 0.5, 10
-"""A call is slow after this time, if it is being retried or has taken this many times as long as the median call."""
+_SLOW_SECONDS = 0.5
+"""No shorter call counts as slow."""
+
+_SLOW_FACTOR = 10
+"""A longer call is slow if it has taken this many times as long as the median call, or if it is being retried."""
 
 
 @dataclass(slots=True, eq=False)
@@ -102,12 +92,14 @@ class ConcurrentDelivery(Delivery):
         self._ready: list[tuple[int, Hashable]] = []
         # The oldest unfinished event, once its call is slow.
         self._slow: _InFlight | None = None
-        self._busy = self._bytes = 0
+        self._busy = 0
+        self._bytes = 0
         self._is_finishing = False
         self._backlogs.too_long.clear()
         # The last event before the mark, until the checkpoint has passed it.
         self._marked: _InFlight | None = None
-        self._taken, self.oldest = {}, None
+        self._taken = {}
+        self.oldest = None
         async with open_first_error_nursery(partial(log_further_error, self._progress.waits.who)) as self.workers:
             self.workers.start_soon(self._progress.store_on_time)
             self.workers.start_soon(self._watch_oldest)
@@ -254,8 +246,10 @@ class ConcurrentDelivery(Delivery):
                 await self._key_ready.park()
             _, key = heappop(self._ready)
             queue = self._queues[key]
-            entry = self._taken[task] = queue[0]
-            entry.began = began = trio.current_time()
+            entry = queue[0]
+            self._taken[task] = entry
+            began = trio.current_time()
+            entry.began = began
             self._busy += 1
             if self._ready:
                 # The window may have moved over several keys.
@@ -287,7 +281,9 @@ class ConcurrentDelivery(Delivery):
 
     def _advance_checkpoint(self) -> bool:
         """Move the checkpoint up to the first unfinished event. Return whether it has to be stored."""
-        last, events, has_skipped = None, 0, False
+        last = None
+        events = 0
+        has_skipped = False
         while self._in_flight and self._in_flight[0].event is None:
             last = self._in_flight.popleft()
             if last.is_position:
@@ -296,49 +292,10 @@ class ConcurrentDelivery(Delivery):
                 events += 1
             if last is self._marked:
                 self._marked = None
-                self._progress.waiting.cancel()
+                self.handler.run.wakeup.set()
         self.oldest = self._in_flight[0].event if self._in_flight else None
         return last is not None and (self._progress.advance(last.checkpoint, events) or has_skipped)
 
 
 def _running_time(entry: _InFlight) -> float:
     return 0.0 if entry.began is None else trio.current_time() - entry.began
-
-
-def make_delivery(  # noqa: PLR0917 - the first three are given in advance
-    handle: Any,
-    on_error: OnError,
-    append: Append,
-    progress: Progress,
-    stop_signal: StopSignal,
-    queues: KeyQueues | None,
-    *,
-    batch: int | None,
-    concurrency: int = 1,
-    key: Callable[[Any], Hashable] | None = None,
-) -> Delivery:
-    """Return the delivery for these options. Raises `InvalidArgument` if they are wrong or exclude each other."""
-    shares = batch is not None and isinstance(handle, Handlers)
-    batches: Callable[[CheckpointedHandler, int], Delivery] = SharedCheckpointDelivery if shares else BatchDelivery
-    if progress.stream == ALL and isinstance(last_resort(on_error), Park):
-        handle = without_own_links(handle, progress.name)
-    if isinstance(progress, TransactionalProgress):
-        if shares:
-            handle = InTurn(handle)
-            batches = partial(SharedTransactionDelivery, in_turn=handle)
-        if queues is not None:
-            handle = queues.guard(handle, takes_lists=batch is not None)
-        handle = partial(progress.handle, handle)
-    handler = CheckpointedHandler(handle, on_error, append, progress, stop_signal)
-    if queues is not None:
-        queues.attach(handler)
-    if check_event_count("concurrency", concurrency) == 1:
-        if key is not None:
-            raise InvalidArgument("key= needs concurrency=: one event at a time is always handled in order")
-        return Delivery(handler) if batch is None else batches(handler, check_event_count("batch", batch))
-    if concurrency > MAX_CONCURRENCY:
-        raise InvalidArgument(f"concurrency must be at most {MAX_CONCURRENCY:,}, not {concurrency:,}")
-    if batch is not None:
-        msg = f"batch={batch} handles events in order, and concurrency={concurrency} does not: choose one of them"
-        raise InvalidArgument(msg)
-    return ConcurrentDelivery(handler, concurrency, key)

@@ -1,106 +1,56 @@
-"""How other tasks halt a running listener: for a pause, a patch or a rebuild."""
+"""The requests with which other tasks halt a listener: a pause, a patch or a rebuild. They outlast its runs."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from math import inf
 
 import trio
 
-from trio_extreme.listeners.status import ListenerState
-
-
-class StopSignal:
-    """Interrupts a listener between two events, or while it only waits. It never interrupts a handler."""
-
-    def __init__(self) -> None:
-        self.is_set = False
-        #: The listener ends: it handles nothing more, not even events that it has received.
-        self.is_final = False
-        self._scopes: set[trio.CancelScope] = set()
-
-    def set(self) -> None:
-        """Finish the current event, then pause."""
-        self.is_set = True
-        for scope in self._scopes:
-            scope.cancel()
-
-    def set_final(self) -> None:
-        """Finish the current event, then end."""
-        self.is_final = True
-        self.set()
-
-    @contextmanager
-    def waiting(self, deadline: float = inf) -> Iterator[trio.CancelScope]:
-        """Cancel the body of this block if the signal is set."""
-        with trio.CancelScope(deadline=deadline) as scope:
-            self._scopes.add(scope)
-            try:
-                if self.is_set:
-                    scope.cancel()
-                yield scope
-            finally:
-                self._scopes.discard(scope)
-
-    async def sleep(self, seconds: float) -> None:
-        with self.waiting():
-            await trio.sleep(seconds)
-
 
 class Control:
-    """The meeting point of a listener's own task and the tasks that want it to be idle."""
+    """The open requests of one listener. The task that makes a request also sets the stop signal of the run."""
 
     def __init__(self, name: str, *, paused: bool) -> None:
-        self.stop_signal = StopSignal()
         self.is_paused = paused
-        #: With partitions, the state of the replica while it runs none.
-        self.state = ListenerState.STOPPED
-        #: The listener holds its name and has loaded its checkpoint.
-        self.is_working = False
         #: "patched" or "rebuilt" while another task does that and the listener waits.
         self.intervention: str | None = None
-        #: The task that does it.
+        #: The task that patches or rebuilds.
         self.intervener: trio.lowlevel.Task | None = None
-        #: That of `run`, until the listener has reported its start.
-        self.task_status: trio.TaskStatus[None] | None = None
         self._name = name
-        # Set while nothing is being handled and the checkpoint is stored.
-        self._idle = trio.Event()
-        self._idle.set()
-        #: Set when a pause or an intervention may be over. The listener's task replaces it.
-        self.changed = trio.Event()
+        self._changed = trio.Event()
         self._patch: trio.CancelScope | None = None
+
+    @property
+    def is_halting(self) -> bool:
+        return self.is_paused or self.intervention is not None
 
     # --- for other tasks
 
     def pause(self) -> None:
         self.is_paused = True
-        self.stop_signal.set()
 
     def resume(self) -> None:
         self.is_paused = False
-        self.changed.set()
-
-    async def until_idle(self) -> None:
-        await self._idle.wait()
+        self.note_change()
 
     @contextmanager
     def intervening(self, intervention: str) -> Iterator[None]:
-        """Let the listener finish its event, and handle no other during the block."""
+        """Keep the listener from beginning further events during the block."""
         if self.intervention is not None:
             raise trio.BusyResourceError(f"listener {self._name!r} is being {self.intervention}; one at a time")
-        self.intervention, self.intervener = intervention, trio.lowlevel.current_task()
-        self.stop_signal.set()
+        self.intervention = intervention
+        self.intervener = trio.lowlevel.current_task()
         try:
             yield
         finally:
-            self.intervention = self.intervener = None
-            self.changed.set()
+            self.intervention = None
+            self.intervener = None
+            self.note_change()
 
     @contextmanager
     def patching(self) -> Iterator[None]:
-        """Intervene with the listener's own connection to its store. The block is cancelled before that is closed."""
+        """Intervene on the listener's own connection to its store. `end_patch` cancels the block."""
         with self.intervening("patched"), trio.CancelScope() as scope:
             self._patch = scope
             try:
@@ -108,30 +58,26 @@ class Control:
             finally:
                 self._patch = None
 
+    def note_change(self) -> None:
+        """Make the listener's task look at the requests again."""
+        self._changed.set()
+
     # --- for the listener's task
 
-    def report_started(self) -> None:
-        if self.task_status is not None:
-            self.task_status.started()
-            self.task_status = None
-
-    def set_idle(self) -> None:
-        self._idle.set()
-
-    def set_busy(self) -> None:
-        if self._idle.is_set():
-            self._idle = trio.Event()
-        self.stop_signal.is_set = False
+    def take_change(self) -> bool:
+        """Return whether a change was noted since the last call."""
+        has_changed = self._changed.is_set()
+        self._changed = trio.Event()
+        return has_changed
 
     async def until_changed(self) -> None:
-        self.changed = trio.Event()
-        await self.changed.wait()
+        """Wait until a change is noted, unless one was noted since the last `take_change`."""
+        await self._changed.wait()
 
-    async def stop_working(self) -> None:
-        """End a patch, and wait for that even if this is cancelled."""
-        self.is_working = False
-        self._idle.set()
+    async def end_patch(self) -> None:
+        """Cancel a patch before its connection is closed. Wait for its end, even if this call is cancelled."""
         while self._patch is not None:
             self._patch.cancel()
+            self.take_change()
             with trio.CancelScope(shield=True):
                 await self.until_changed()

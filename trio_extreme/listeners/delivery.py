@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import AbstractContextManager, asynccontextmanager
-from typing import Any
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Any, NamedTuple
 
 import trio
 
 from trio_extreme.checkpoints.drivers.callers import find_caller
 from trio_extreme.errors import CheckpointError
-from trio_extreme.listeners.control import StopSignal
 from trio_extreme.listeners.error_handling import Append, GuardedHandler
 from trio_extreme.listeners.handlers import STOP, InTurn, UnusableHandler
-from trio_extreme.listeners.hook_failures import HookFailures
-from trio_extreme.listeners.on_error import DeadLetter, OnError, Retry, Stop
+from trio_extreme.listeners.on_error import DeadLetter, OnError, Stop
 from trio_extreme.listeners.progress import Progress
-from trio_extreme.listeners.transactions import TransactionalProgress
+from trio_extreme.listeners.run import CheckpointedRun
+from trio_extreme.listeners.undeclared import DecodeRetries
 from trio_extreme.listeners.visits import Visit
 from trio_extreme.model.events import Event
 from trio_extreme.model.groups import NakAction
@@ -32,43 +32,39 @@ class CheckpointedHandler(GuardedHandler):
     _not_of_event = (CheckpointError, UnusableHandler)
     # A connection that stays with a replica would wait for ever.
     _waits_for_leader = False
-    #: Commits an entry for an event, with its checkpoint. It is set if the policy is `DeadLetter`.
-    add_dead_letter: Callable[[Event, Exception], Awaitable[None]]
 
     def __init__(
         self,
         call: Callable[[Any], Awaitable[object]],
         on_error: OnError,
         append: Append,
-        progress: Progress,
-        stop_signal: StopSignal,
+        run: CheckpointedRun[Progress],
+        decode_retries: DecodeRetries,
+        *,
+        add_dead_letter: Callable[[Event, Exception], Awaitable[None]] | None,
     ) -> None:
-        name, is_of_log = progress.name, progress.stream == ALL
-        super().__init__(
-            call, on_error, append, name=name, waits=progress.waits, stop_signal=stop_signal, is_of_log=is_of_log
-        )
+        progress = run.progress
         self.progress = progress
+        super().__init__(
+            call, on_error, append, run, decode_retries, name=progress.name, is_of_log=progress.stream == ALL
+        )
         self._handling = progress.handling
-        progress.on_retry = self.note_error
-        if isinstance(on_error, Retry) and isinstance(progress, TransactionalProgress):
-            progress.hook_failures = HookFailures(on_error, self.note_error)
+        self._add_dead_letter = add_dead_letter
 
-    def attempt_of_dead_letter(self, retries: int, *, has_failed: bool) -> AbstractContextManager[None]:
-        """Like `attempt`. An event that has failed, unlike one that only waited for its key, is retried for ever."""
-        return self._decode_retries.attempt(is_last=not has_failed and retries >= self.max_retries)
-
-    async def try_once(self, batch: list[Event]) -> bool:
-        """Call the handler without applying `on_error` or STOP. Return whether the batch was handled."""
+    async def try_once(self, call: Callable[[Any], Awaitable[object]], batch: list[Event]) -> bool:
+        """Pass a batch to `call`, without applying `on_error` or STOP. Return whether the batch was handled."""
+        self._unfinished[call] = batch
         try:
             with self._waits.of(self._handling, batch):
-                return await self.call(batch) is not STOP
+                return await call(batch) is not STOP
         except self._not_of_event as error:
             self._note_if_transient(batch, error)
             raise
         except Exception as error:  # noqa: BLE001 - the caller handles the event again
-            self.last_error = error
-            self.errors += 1
-            return False  # noqa: ASYNC910 - the delivery lets other tasks run
+            self.run.note_failed_call(error)
+            return False
+        finally:
+            del self._unfinished[call]
 
     async def _wait(self, seconds: float) -> None:
         """Wait, unless the stop signal is set, and store the checkpoint if its deadline passes meanwhile."""
@@ -83,7 +79,8 @@ class CheckpointedHandler(GuardedHandler):
     async def _give_up(self, policy: OnError | NakAction, given: Any, error: Exception) -> bool:
         events = given if isinstance(given, list) else [given]
         if isinstance(policy, DeadLetter) and len(events) == 1:
-            await self.add_dead_letter(events[0], error)
+            assert self._add_dead_letter is not None
+            await self._add_dead_letter(events[0], error)
             self._log("made a dead letter of", events[0], error)
             return True
         if isinstance(policy, Stop | None) or len(events) == 1:
@@ -94,7 +91,7 @@ class CheckpointedHandler(GuardedHandler):
                 return False
             if self.progress.advance(event.checkpoint, 0):
                 await self.progress.store()
-        return True  # noqa: ASYNC910 - the list is not empty
+        return True
 
     async def _park(self, stream: str, event: Event, error: Exception) -> bool:
         # A link cannot be rolled back, and the handler may have failed because another replica has taken over.
@@ -120,7 +117,7 @@ class Delivery:
         """Run the workers, if there are any."""
         yield
 
-    async def deliver(self, events: Sequence[Event]) -> None:  # noqa: ASYNC910 - there is at least one
+    async def deliver(self, events: Sequence[Event]) -> None:
         """Handle these events. If the stop signal is set, the rest of them is dropped."""
         handle, advance = self.handler.handle, self._progress.advance
         for start in range(0, len(events), ITEMS_PER_TURN):
@@ -138,13 +135,13 @@ class Delivery:
 
     def count_unfinished(self) -> int:
         """Return how many events after the checkpoint the handler has been given."""
-        return self._progress.waits.count_events()
+        return self.handler.count_unfinished()
 
     def count_handled(self) -> None:
         """Advance the checkpoint past the events that another thread has just handled."""
 
     def mark(self) -> None:
-        """Remember the events delivered so far. Once they are handled, `Progress.waiting` is cancelled."""
+        """Remember the events delivered so far. Once they are handled, the run's `wakeup` is set."""
 
     @property
     def is_past_mark(self) -> bool:
@@ -176,7 +173,7 @@ class BatchDelivery(Delivery):
         super().__init__(handler)
         self._size = size
 
-    async def deliver(self, events: Sequence[Event]) -> None:  # noqa: ASYNC910 - there is at least one
+    async def deliver(self, events: Sequence[Event]) -> None:
         for start in range(0, len(events), self._size):
             batch = list(events[start : start + self._size])
             for part in (
@@ -189,21 +186,36 @@ class BatchDelivery(Delivery):
     async def _handle(self, batch: list[Event]) -> bool:
         """Handle a batch, and advance the checkpoint. Return False if no later event may be handled."""
         if self._stop_signal.is_set or not await self.handler.handle(batch):
-            return False  # noqa: ASYNC910 - `deliver` lets other tasks run
+            return False
         if self._progress.advance(batch[-1].checkpoint, len(batch)):
             await self._progress.store()
-        return True  # noqa: ASYNC910 - as above
+        return True
+
+
+class _BatchFailure(NamedTuple):
+    """The result of a batch that was rolled back."""
+
+    #: The event whose handler has failed or returned STOP. None if the commit has failed, which names no event.
+    event: Event | None
 
 
 class SharedTransactionDelivery(BatchDelivery):
     """Gives `Handlers` one event after another, with one transaction for each batch.
 
     An event that fails or returns STOP rolls back those before it. They are handled again, and then that event alone.
+    `transact(function, batch)` calls a function for lists in the transaction of a batch.
     """
 
-    def __init__(self, handler: CheckpointedHandler, size: int, in_turn: InTurn) -> None:
+    def __init__(
+        self,
+        handler: CheckpointedHandler,
+        size: int,
+        handle_one: Callable[..., Awaitable[object]],
+        transact: Callable[[InTurn, list[Event]], Awaitable[object]],
+    ) -> None:
         super().__init__(handler, size)
-        self._in_turn = in_turn
+        self._handle_one = handle_one
+        self._transact = transact
 
     async def _handle(self, batch: list[Event]) -> bool:
         parts = [batch]
@@ -212,14 +224,19 @@ class SharedTransactionDelivery(BatchDelivery):
             if len(part) == 1:
                 if not await super()._handle(part):
                     return False
-            elif await self.handler.try_once(part):
+            elif (failure := await self._try_together(part)) is None:
                 self._progress.advance(part[-1].checkpoint, len(part))
-            elif (failed := self._in_turn.index) is None:
-                # The commit has failed, and does not say for which event.
+            elif failure.event is None:
                 parts += [[event] for event in reversed(part)]
             else:
+                failed = [event.checkpoint for event in part].index(failure.event.checkpoint)
                 parts += filter(None, [part[failed + 1 :], part[failed : failed + 1], part[:failed]])
-        return not parts  # noqa: ASYNC910 - `deliver` lets other tasks run
+        return not parts
+
+    async def _try_together(self, batch: list[Event]) -> _BatchFailure | None:
+        in_turn = InTurn(self._handle_one)
+        is_handled = await self.handler.try_once(partial(self._transact, in_turn), batch)
+        return None if is_handled else _BatchFailure(in_turn.current)
 
 
 class SharedCheckpointDelivery(BatchDelivery):
@@ -253,7 +270,7 @@ class SharedCheckpointDelivery(BatchDelivery):
             is_due, index = self._progress.advance(batch[index].checkpoint), index + 1
         if is_due:
             await self._progress.store()
-        return True  # noqa: ASYNC910 - the batch is not empty
+        return True
 
 
 def check_event_count(argument: str, value: int) -> int:

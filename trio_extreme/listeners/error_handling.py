@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractContextManager
 from functools import partial
+from inspect import iscoroutinefunction
 from typing import Any
 
 import trio
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.errors import NotMaster
-from trio_extreme.listeners.control import StopSignal
-from trio_extreme.listeners.handlers import STOP, UnusableHandler, call_handler, check_awaitable
+from trio_extreme.listeners.handlers import STOP, UnusableHandler, call_handler
 from trio_extreme.listeners.on_error import OnError, Park, Retry, Stop, decide
 from trio_extreme.listeners.parking import parked_link
 from trio_extreme.listeners.retry_logging import RETRY_DELAY, Outage, Retries
-from trio_extreme.listeners.stalls import HANDLER, Waits, describe
+from trio_extreme.listeners.run import Run
+from trio_extreme.listeners.stalls import HANDLER, describe
 from trio_extreme.listeners.transient_failures import TransientFailures
 from trio_extreme.listeners.undeclared import DecodeRetries
 from trio_extreme.model.events import Event, NewEvent
@@ -28,8 +28,6 @@ logger = logging.getLogger("trio_extreme.listeners")
 
 Attempt = Callable[[], Awaitable[object]]
 Append = Callable[[str, NewEvent], Awaitable[object]]
-
-_NOT_CALLED = object()
 
 
 class GuardedHandler:
@@ -47,57 +45,51 @@ class GuardedHandler:
         call: Callable[[Any], Awaitable[object]],
         on_error: OnError | NakAction,
         append: Append,
+        run: Run,
+        decode_retries: DecodeRetries,
         *,
         name: str,
-        waits: Waits,
-        stop_signal: StopSignal,
         is_of_log: bool,
     ) -> None:
-        self.stop_signal = stop_signal
-        self.last_error: Exception | None = None
-        self.errors = 0
+        # Only another kind of callable can return something that is not awaitable.
+        self.call = call if iscoroutinefunction(call) else partial(call_handler, call)
+        self.run = run
+        self.stop_signal = run.stop_signal
         self.transient_failures = TransientFailures(name)
         #: The `id` of each event or list whose handler has failed and is being retried.
         self.retried: set[int] = set()
-        self.call, self._on_error, self._append = call, on_error, append
-        self._name, self._waits, self._is_of_log = name, waits, is_of_log
-        self._retries = Retries(waits)
-        #: The number of retries that `on_error` grants to an event.
-        self.max_retries = on_error.times if isinstance(on_error, Retry) else 0
-        self._decode_retries = DecodeRetries(self.note_error)
+        self._on_error = on_error
+        self._append = append
+        self._name = name
+        self._waits = run.waits
+        self._is_of_log = is_of_log
+        self._retries = Retries(run.waits)
+        self._decode_retries = decode_retries
+        # The event or list of each call that has not finished, under the key of its wait.
+        self._unfinished: dict[object, Any] = {}
 
-    def note_error(self, error: Exception) -> None:
-        self.last_error = error
-
-    def attempt(self, retries: int = 0) -> AbstractContextManager[None]:
-        """Return a context manager for the calls of the handler that follow this many retries of their events.
-
-        The listener's task enters one for all first attempts, which is cheaper than one for each event.
-        """
-        return self._decode_retries.attempt(is_last=retries >= self.max_retries)
+    def count_unfinished(self) -> int:
+        """Return the number of events whose handlers are running, or are about to be retried."""
+        return sum(len(given) if isinstance(given, list) else 1 for given in self._unfinished.values())
 
     async def handle(self, given: Any, attempt: Attempt | None = None) -> bool:
         """Call the handler with an event or a list of events. Return whether that counts as handled.
 
-        If `attempt` is given, it stands for the first call, which was made already.
+        If `attempt` is given, it replaces the first call of the handler.
         """
-        # Not `waits.of` or `call_handler`, which would be more calls for each event.
-        waits, wait = self._waits, object()
-        waits.open[wait] = self._handling, given
-        if waits.is_asleep:
-            waits.wake()
+        wait = self._waits.begin(self._handling, given)
+        self._unfinished[wait] = given
         retries = 0
         try:
             while True:
-                result: Any = _NOT_CALLED
                 try:
-                    result = self.call(given) if attempt is None else attempt()
-                    outcome = await result
+                    outcome = await (self.call(given) if attempt is None else attempt())
                 except self._not_of_event as error:
                     self._note_if_transient(given, error)
                     raise
                 except Exception as error:  # noqa: BLE001 - it is raised again unless `on_error` says otherwise
-                    failure, policy = error, self._note_failure(given, result, error, retries)
+                    failure = error
+                    policy = self._note_failure(given, error, retries)
                     if not isinstance(policy, Retry):
                         break
                     self._retries.note(wait, error, retries)
@@ -112,14 +104,15 @@ class GuardedHandler:
                 retries += 1
                 attempt = partial(self._retry, given, retries)
         finally:
-            del waits.open[wait]
+            del self._waits.open[wait]
+            del self._unfinished[wait]
             if self.retried:
                 self.retried.discard(id(given))
         return await self._give_up(policy, given, failure)
 
     async def _retry(self, given: Any, retries: int) -> object:
-        with self.attempt(retries):
-            return await call_handler(self.call, given)
+        with self._decode_retries.attempt(retries):
+            return await self.call(given)
 
     def stop(self) -> None:
         """End the listener after its current events."""
@@ -129,12 +122,9 @@ class GuardedHandler:
         if isinstance(error, DatabaseUnavailable):
             self.transient_failures.note(given, error)
 
-    def _note_failure(self, given: Any, result: object, error: Exception, retries: int) -> OnError | NakAction:
-        """Count a failure of the handler, and return the policy for it. `result` is what the call returned."""
-        if result is not _NOT_CALLED:
-            check_awaitable(result, self.call)
-        self.last_error = error
-        self.errors += 1
+    def _note_failure(self, given: Any, error: Exception, retries: int) -> OnError | NakAction:
+        """Record a failure of the handler, and return the policy for it."""
+        self.run.note_failed_call(error)
         event = given[0] if isinstance(given, list) else given
         return decide(self._on_error, retries, event, is_of_log=self._is_of_log)
 

@@ -66,10 +66,10 @@ class FanoutListener:
             subscribe()
         resolve_links = stream != ALL if resolve_links is None else resolve_links
         self._subscribe = partial(subscribe, resolve_links=resolve_links, credentials=credentials)
-        self._requests = conn._engine.requests  # noqa: SLF001 - no part of the interface
+        self._requests = conn._engine.requests
         self._conn, self._name = conn, f"fanout of {self._stream}"
         self._expected = partial(expecting_stream, conn, stream, credentials)
-        self._running = self._is_finishing = False
+        self._running = self._is_finishing = self._is_handling = False
         self._handled = 0
         self._waits = Waits(f"the listener to {self._stream!r}")
 
@@ -113,7 +113,7 @@ class FanoutListener:
         await trio.lowlevel.checkpoint()
 
     def _count_unfinished(self) -> int:
-        return self._waits.count_events()
+        return int(self._is_handling)
 
     async def _follow(self, task_status: trio.TaskStatus[None]) -> None:
         async with self._subscribe() as events:
@@ -145,9 +145,13 @@ class FanoutListener:
             elif not isinstance(item, Notice):
                 handling = self._handle(item)
                 check_awaitable(handling, self._handle)
-                with self._waits.of(HANDLER, item):
-                    if await handling is STOP:
-                        return True
+                self._is_handling = True
+                try:
+                    with self._waits.of(HANDLER, item):
+                        if await handling is STOP:
+                            return True
+                finally:
+                    self._is_handling = False
                 self._handled += 1
         return True  # noqa: ASYNC910 - it has been running
 

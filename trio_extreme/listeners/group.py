@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack, contextmanager
 from functools import partial
 from typing import Any
 
@@ -12,16 +12,17 @@ import trio
 from trio_extreme.client.connection import Connection
 from trio_extreme.client.validation import check_connection
 from trio_extreme.errors import InvalidArgument, TooManyConsumers, TrioExtremeError, refuse
-from trio_extreme.listeners.control import StopSignal
 from trio_extreme.listeners.delivery import MAX_CONCURRENCY
 from trio_extreme.listeners.error_handling import GuardedHandler
 from trio_extreme.listeners.handlers import UnusableHandler, check_handler, check_parameters
 from trio_extreme.listeners.missing_projections import expecting_stream
-from trio_extreme.listeners.on_error import DeadLetter, OnError, Park, Retry, last_resort
+from trio_extreme.listeners.on_error import DeadLetter, OnError, Park, Retry, last_resort, max_retries
 from trio_extreme.listeners.parking import MAX_REASON, is_parked_by
 from trio_extreme.listeners.retry_logging import RETRY_DELAY, Outage, logger
+from trio_extreme.listeners.run import Run
 from trio_extreme.listeners.stalls import Waits
 from trio_extreme.listeners.status import ListenerState, ListenerStatus, Rate
+from trio_extreme.listeners.undeclared import DecodeRetries
 from trio_extreme.model.events import PersistentEvent
 from trio_extreme.model.groups import NakAction
 from trio_extreme.model.values import ALL, Credentials, check_integer
@@ -90,23 +91,29 @@ class GroupListener:
         self._name = f"{stream}::{group}"
         self._is_of_log = stream == ALL
         self._expected = partial(expecting_stream, conn, stream, credentials)
-        self._state = ListenerState.STOPPED
-        self._task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
-        self._handled = 0
         self._rate = Rate()
         self._waits = Waits(f"listener {self._name!r}")
+        self._handle = handle
+        self._on_error = on_error
+        self._append = partial(conn.append, credentials=credentials)
+        self._build(Run(self._waits))
+
+    def _build(self, run: Run) -> None:
+        """Make a run the current one, with a new handler."""
+        self._decode_retries = DecodeRetries(max_retries(self._on_error), run.note_error)
         self._handler = _GroupHandler(
-            handle,
-            on_error,
-            partial(conn.append, credentials=credentials),
+            self._handle,
+            self._on_error,
+            self._append,
+            run,
+            self._decode_retries,
             name=self._name,
-            waits=self._waits,
-            stop_signal=StopSignal(),
             is_of_log=self._is_of_log,
         )
+        self._run = run
 
     def __repr__(self) -> str:
-        return f"<GroupListener {self._name!r}: {self.status.state.value}, {self._handled} events handled>"
+        return f"<GroupListener {self._name!r}: {self.status.state.value}, {self._run.handled} events handled>"
 
     @property
     def name(self) -> str:
@@ -116,12 +123,20 @@ class GroupListener:
     @property
     def status(self) -> ListenerStatus:
         """The listener's state and counters. The checkpoint and the lag are None; get them from `Admin.group`."""
-        state = self._state
-        if state is not ListenerState.STOPPED and not self._conn.is_connected:
-            state = ListenerState.OFFLINE
-        rate, handler = self._rate.per_second(self._handled), self._handler
-        counts = self._handled, rate, handler.errors
-        return ListenerStatus(state, None, None, None, None, handler.last_error, *counts, self._waits.stalled_since)
+        run = self._run
+        handled = run.handled
+        return ListenerStatus(
+            state=run.state if run.is_stopped or self._conn.is_connected else ListenerState.OFFLINE,
+            place=None,
+            end=None,
+            lag_events=None,
+            lag_seconds=None,
+            last_error=run.last_error,
+            handled=handled,
+            per_second=self._rate.per_second(handled),
+            errors=run.errors,
+            stalled_since=run.waits.stalled_since,
+        )
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Handle events until the listener is stopped or cancelled, a handler returns STOP, or an error occurs.
@@ -137,20 +152,21 @@ class GroupListener:
         Cancellation interrupts the handlers, and their events are redelivered. You can call `run` any number of times,
         but the calls must not overlap.
         """
-        check_run(self._conn._engine.requests.owner)  # noqa: SLF001 - no part of the interface
-        if self._state is not ListenerState.STOPPED:
+        check_run(self._conn._engine.requests.owner)
+        if not self._run.is_stopped:
             raise trio.BusyResourceError(f"listener {self._name!r} runs already; run it once at a time")
-        self._state, self._handler.stop_signal, self._handler.failure = ListenerState.OFFLINE, StopSignal(), None
-        self._task_status = task_status
+        run = Run(self._waits, task_status, previous=self._run)
+        run.go_offline()
+        self._build(run)
         try:
             async with self._waits.watched(), self._expected():
-                with self._handler.attempt():
+                with self._decode_retries.attempt():
                     await self._consume_until_stopped()
         finally:
-            self._state = ListenerState.STOPPED
+            run.end()
         if self._handler.failure is not None:
             raise self._handler.failure
-        self._answered(ListenerState.STOPPED)
+        run.report_started()
 
     def stop(self) -> None:
         """Stop receiving events. `run` returns when the running handlers have finished."""
@@ -165,38 +181,36 @@ class GroupListener:
         await trio.sleep_forever()
 
     def _count_unfinished(self) -> int:
-        return self._waits.count_events()
-
-    def _answered(self, state: ListenerState) -> None:
-        self._state = state
-        self._task_status.started()
-        self._task_status = trio.TASK_STATUS_IGNORED
+        return self._handler.count_unfinished()
 
     async def _consume_until_stopped(self) -> None:
+        run = self._run
         outage = Outage(self._waits.who, "the server")
-        while not self._handler.stop_signal.is_final:
+        while not run.stop_signal.is_final:
             try:
                 await self._consume()
             except TooManyConsumers as error:
-                if self._state is not ListenerState.WAITING:
+                if not run.is_waiting:
                     logger.warning("listener %r waits for another consumer to leave: %s", self._name, error)
-                self._answered(ListenerState.WAITING)
-                await self._handler.stop_signal.sleep(RETRY_DELAY)
+                run.stand_by()
+                run.report_started()
+                await run.stop_signal.sleep(RETRY_DELAY)
             except UNAVAILABLE as error:
-                outage.note(error, is_new=self._state is not ListenerState.OFFLINE)
-                self._state = ListenerState.OFFLINE
-                await self._handler.stop_signal.sleep(RETRY_DELAY)
+                outage.note(error, is_new=not run.is_offline)
+                run.go_offline()
+                await run.stop_signal.sleep(RETRY_DELAY)
 
     async def _consume(self) -> None:
         """Join the group, and work until the listener is stopped. Raises only errors of the subscription."""
+        run = self._run
         async with AsyncExitStack() as stack:
-            with self._handler.stop_signal.waiting():
+            with run.stop_signal.waiting():
                 events = await stack.enter_async_context(self._subscribe())
-            if self._handler.stop_signal.is_final:
+            if run.stop_signal.is_final:
                 return
-            self._handler.events = events
-            stack.callback(setattr, self._handler, "events", None)
-            self._answered(ListenerState.LIVE)
+            stack.enter_context(self._handler.consuming(events))
+            run.go_live()
+            run.report_started()
             endings: list[TrioExtremeError] = []
             async with open_plain_nursery() as nursery:
                 for _ in range(self._concurrency):
@@ -223,8 +237,8 @@ class GroupListener:
             self._handler.fail(error)
             return
         if is_handled:
-            self._rate.sample(self._handled)
-            self._handled += 1
+            self._rate.sample(self._run.handled)
+            self._run.note_handled(1)
             await events.ack(event)
 
 
@@ -234,6 +248,15 @@ class _GroupHandler(GuardedHandler):
     events: PersistentSubscription | None = None
     #: The error that ends this run, once the other handlers have returned.
     failure: Exception | None = None
+
+    @contextmanager
+    def consuming(self, events: PersistentSubscription) -> Iterator[None]:
+        """Use this subscription for nacks during the block, and cancel it if the listener stops."""
+        self.events = events
+        try:
+            yield
+        finally:
+            self.events = None
 
     def fail(self, error: Exception) -> None:
         self.failure = self.failure or error

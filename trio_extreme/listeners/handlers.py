@@ -13,7 +13,6 @@ import trio
 from trio_extreme.aggregates.event_types import EventTypes, overrides_decode
 from trio_extreme.checkpoints.drivers.framework import FrameworkTransaction
 from trio_extreme.errors import InvalidArgument, UnknownEventType, refuse
-from trio_extreme.former_pickles import enter, upgraded
 from trio_extreme.listeners.typed import with_body
 from trio_extreme.listeners.undeclared import UndeclaredTypes, decoding_ahead
 from trio_extreme.model.events import Event
@@ -40,7 +39,6 @@ class UnusableHandler(InvalidArgument):
     """A handler would fail for every event. It ends a listener whatever `on_error` says."""
 
 
-@upgraded
 class Handlers:
     """A handler that calls a function for each event type: `@handlers.on("PersonCreated")`.
 
@@ -173,8 +171,8 @@ class InTurn:
     """A handler for lists that passes on one event after another, until one fails or returns STOP."""
 
     def __init__(self, handle: Callable[..., Awaitable[object]]) -> None:
-        #: The index of the event that was passed on last, or None once all are handled.
-        self.index: int | None = 0
+        #: The event that was passed on last. None before the first event, and once all are handled.
+        self.current: Event | None = None
         self._handle = handle
 
     async def __call__(self, events: list[Event], *more: Any) -> object:
@@ -182,9 +180,9 @@ class InTurn:
             with decoding_ahead():
                 calls = list(map(self._decode, events))
             # The store's statements run where the caller is, so the batch changes threads once.
-            return await transaction.visit(partial(self._call_each, calls, transaction))
-        for index, event in enumerate(events):
-            self.index = index
+            return await transaction.visit(partial(self._call_each, events, calls, transaction))
+        for event in events:
+            self.current = event
             try:  # noqa: SIM105 - `suppress` would cost two calls for each event
                 await trio.lowlevel.checkpoint_if_cancelled()
             except RuntimeError:
@@ -192,28 +190,31 @@ class InTurn:
                 pass
             if await self._handle(event, *more) is STOP:
                 return STOP
-        self.index = None
-        return None  # noqa: ASYNC910 - the listener lets other tasks run
+        self.current = None
+        return None
 
     def _decode(self, event: Event) -> tuple[Callable[..., Awaitable[object]], Event]:
         """Return the call for an event. Decoding a batch at once is much faster than between its statements."""
         if isinstance(self._handle, Handlers):
             # An event that cannot be decoded raises again when it is its turn.
             try:
-                return self._handle._find(event)  # noqa: SLF001 - no part of the interface
+                return self._handle._find(event)
             except Exception:  # noqa: BLE001, S110 - `suppress` would cost three calls for each event
                 pass
         return self._handle, event
 
     async def _call_each(
-        self, calls: list[tuple[Callable[..., Awaitable[object]], Event]], transaction: FrameworkTransaction
+        self,
+        events: list[Event],
+        calls: list[tuple[Callable[..., Awaitable[object]], Event]],
+        transaction: FrameworkTransaction,
     ) -> object:
-        for index, (handle, event) in enumerate(calls):
-            self.index = index
-            if await handle(event, transaction) is STOP:
+        for event, (handle, decoded) in zip(events, calls, strict=True):
+            self.current = event
+            if await handle(decoded, transaction) is STOP:
                 return STOP
-        self.index = None
-        return None  # noqa: ASYNC910 - this is not Trio's thread
+        self.current = None
+        return None
 
 
 def _classes_by_type(types: Sequence[object], name: str | None) -> dict[str, type | None]:
@@ -256,7 +257,7 @@ def check_parameters(handler: Callable[..., object], *names: str) -> None:
     """Raise `UnusableHandler` unless a handler, or each in `Handlers`, takes one positional argument per name."""
     # A subclass with a `__call__` of its own may pass other arguments.
     if isinstance(handler, Handlers) and type(handler).__call__ is Handlers.__call__:
-        for function, _ in (*handler._by_type.values(), handler._otherwise):  # noqa: SLF001 - no part of the interface
+        for function, _ in (*handler._by_type.values(), handler._otherwise):
             check_parameters(function, *names)
     try:
         signature(handler, follow_wrapped=False).bind(*names)
@@ -296,8 +297,5 @@ async def call_handler(handle: Callable[..., Awaitable[object]], *args: object, 
         raise
 
 
-async def ignore(*_: object) -> None:  # noqa: ASYNC910 - the listener lets other tasks run
+async def ignore(*_: object) -> None:
     """Handle an event by doing nothing."""
-
-
-enter(__name__)

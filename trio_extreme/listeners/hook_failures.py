@@ -40,8 +40,6 @@ class HookFailures:
                 yield db
         except AfterCommitError as error:
             if not self._survives(error, checkpoint):
-                # The listener's next run begins a new row.
-                self._count = 0
                 raise
         else:
             # A transaction without hooks does not show that the outage is over.

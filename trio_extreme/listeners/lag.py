@@ -25,16 +25,12 @@ from trio_extreme.errors import ProtocolError
 from trio_extreme.listeners.delivery import Delivery
 from trio_extreme.listeners.progress import Progress
 from trio_extreme.listeners.source import Source
-from trio_extreme.listeners.status import ListenerState
 from trio_extreme.model.events import Event
 from trio_extreme.model.notices import Notice
 from trio_extreme.model.values import ALL, Position
 from trio_extreme.reading.catch_up import CatchUpSubscription
 
 LAG_INTERVAL = 1.0
-
-HALTED = (ListenerState.PAUSED, ListenerState.PATCHING, ListenerState.OFFLINE)
-"""The states in which a running listener handles no events."""
 
 _WANTED_FOR = 900.0
 """Seconds after a read of the status. Some health checks run only every few minutes."""
@@ -70,17 +66,23 @@ class Backlog:
 
     def __init__(self, source: Source, is_held_up: Callable[[], bool]) -> None:
         self.count: _Count | None = None
-        #: Any thread sets this when the application reads the status.
-        self.was_read = False
+        self._was_read = False
         self._wanted_until = -inf
         self._source = source
         self._is_held_up = is_held_up
 
+    def note_read(self) -> None:
+        """Note that the application has read the status. Any thread may call this."""
+        self._was_read = True
+
+    def forget(self) -> None:
+        self.count = None
+
     @property
     def is_wanted(self) -> bool:
         """Whether all events of the log are to be counted."""
-        if self.was_read:
-            self.was_read = False
+        if self._was_read:
+            self._was_read = False
             self._wanted_until = trio.current_time() + _WANTED_FOR
         return trio.current_time() < self._wanted_until or self._is_held_up()
 
@@ -112,7 +114,8 @@ class Backlog:
         positions = known.positions
         while positions and positions[0] <= checkpoint:
             positions.popleft()
-        self.count = known = known._replace(start=checkpoint)
+        known = known._replace(start=checkpoint)
+        self.count = known
         if known.epoch == epoch:
             return known
         first = await self._source.read_at(positions[0], require_master=False) if positions else None
@@ -125,12 +128,11 @@ class Backlog:
 class Lag:
     """The lag of a listener without partitions. `measure` works in any thread."""
 
-    def __init__(self, source: Source, progress: Progress, delivery: Delivery, is_held_up: Callable[[], bool]) -> None:
-        #: The listener has delivered all it has received, and waits for its subscription.
-        self.is_receiving = False
-        #: Another replica works.
-        self.is_standby = False
-        #: That one has had nothing to do for a while, so only a rebuild can change the checkpoint.
+    def __init__(self, source: Source, progress: Progress, delivery: Delivery, backlog: Backlog) -> None:
+        # The listener has delivered all that it has received, and waits for its subscription.
+        self._is_receiving = False
+        self._is_standby = False
+        #: The active replica has had nothing to do for a while, so only a rebuild can change the checkpoint.
         self.is_quiet = False
         self._source = source
         self._progress = progress
@@ -142,20 +144,27 @@ class Lag:
         self._last_read: Event | None = None
         # The number of events that were received, as `Progress.handled` counts.
         self._received = 0
-        self.backlog = Backlog(source, is_held_up)
+        self.backlog = backlog
         self._busy = trio.lowlevel.ParkingLot()
 
     def follow(self, subscription: CatchUpSubscription[Any] | None) -> None:
         """Note that the listener has a new subscription, or none."""
         self._subscription = subscription
         self._received = self._progress.handled
-        self.backlog.count = self._last_read = None
+        self.backlog.forget()
+        self._last_read = None
         if subscription is not None:
             self._events = ()
         self.stop_receiving()
 
+    def note_standby(self, *, is_standby: bool) -> None:
+        self._is_standby = is_standby
+
+    def start_receiving(self) -> None:
+        self._is_receiving = True
+
     def stop_receiving(self) -> None:
-        self.is_receiving = False
+        self._is_receiving = False
         self._busy.unpark()
 
     def catch_up(self) -> None:
@@ -171,10 +180,11 @@ class Lag:
     async def watch(self) -> None:
         """Ask the server whenever the listener has not turned to its subscription for a while."""
         while True:
-            received, jumps = self._received, self._progress.jumps
+            received = self._received
+            jumps = self._progress.jumps
             await trio.sleep(LAG_INTERVAL)
-            if self.is_receiving:
-                self.backlog.count = None
+            if self._is_receiving:
+                self.backlog.forget()
                 if len(self._events) > 1 and self._delivery.oldest is None:
                     # All are handled, and only a copy does not keep its whole page in memory.
                     self._events = [deepcopy(self._events[-1])]
@@ -186,13 +196,13 @@ class Lag:
 
     async def _ask_server(self, jumps_before: int) -> None:
         progress = self._progress
-        enough: float = self._source.page_size if self.is_standby else 1
-        if self.is_standby and progress.max_unstored < inf:
+        enough: float = self._source.page_size if self._is_standby else 1
+        if self._is_standby and progress.max_unstored < inf:
             # A standby has to know whether a checkpoint is overdue.
             enough = max(enough, progress.max_unstored)
         await self.backlog.refresh(self._handled, progress.handled, progress.jumps, enough=enough)
         count = self.backlog.count
-        if self.is_standby and count is not None and count.first is None and count.epoch == jumps_before:
+        if self._is_standby and count is not None and count.first is None and count.epoch == jumps_before:
             try:
                 await self._until_next_event(count)
             finally:
@@ -204,7 +214,7 @@ class Lag:
         with background_check("a standby's next event"):
             async with self._source.subscribe(after=max(count.end, self._handled)) as events:
                 self.is_quiet = True
-                while self.is_standby and count.epoch == self._progress.jumps:
+                while self._is_standby and count.epoch == self._progress.jumps:
                     with trio.move_on_after(LAG_INTERVAL):
                         if not isinstance((await events.next_list_with_notices())[0], Notice):
                             return
@@ -219,11 +229,15 @@ class Lag:
     def measure(self, *, is_live: bool) -> Measure:
         """Return what is left. `is_live` says that the subscription has caught up."""
         # Each attribute is read once, because the listener's thread may replace it.
-        handled, received, subscription, backlog = self._handled, self._events, self._subscription, self.backlog.count
-        buffered = None if subscription is None else subscription._lag  # noqa: SLF001 - no part of the interface
+        handled = self._handled
+        received = self._events
+        subscription = self._subscription
+        backlog = self.backlog.count
+        buffered = None if subscription is None else subscription._lag
         oldest = _first_after(handled, self._delivery.oldest, received, backlog)
         if self._source.stream == ALL:
-            end, events = None, self._count_in_log(handled, buffered if is_live else None, backlog)
+            end = None
+            events = self._count_in_log(handled, buffered if is_live else None, backlog)
         else:
             end = _end_of_stream(received, buffered, backlog)
             first = handled + 1 if oldest is None else oldest.checkpoint

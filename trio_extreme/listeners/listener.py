@@ -17,7 +17,6 @@ from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
 from trio_extreme.client.connection import Connection
 from trio_extreme.client.validation import check_connection
 from trio_extreme.errors import InvalidArgument, refuse
-from trio_extreme.listeners.concurrency import make_delivery
 from trio_extreme.listeners.control import Control
 from trio_extreme.listeners.dead_letters.entries import (
     DeadLetterEntry,
@@ -27,12 +26,12 @@ from trio_extreme.listeners.dead_letters.entries import (
     request_retry,
 )
 from trio_extreme.listeners.dead_letters.monitor import NEEDS_STORE, Monitor
-from trio_extreme.listeners.dead_letters.queues import KeyQueues
 from trio_extreme.listeners.delivery import check_event_count
 from trio_extreme.listeners.handlers import Handler, check_handler, check_parameters
 from trio_extreme.listeners.namesakes import comparing_handlers
 from trio_extreme.listeners.on_error import FOR_READ_MODELS, DeadLetter, OnError, Park, last_resort
-from trio_extreme.listeners.partitions.layouts import DEFAULT_KEY, MAX_PARTITIONS, entity_of
+from trio_extreme.listeners.options import PlainOptions
+from trio_extreme.listeners.partitions.layouts import DEFAULT_KEY, MAX_PARTITIONS
 from trio_extreme.listeners.partitions.options import CONNECTIONS, Options, check_key, check_store
 from trio_extreme.listeners.partitions.runner import PartitionedRunner
 from trio_extreme.listeners.plain_runner import PlainRunner
@@ -155,7 +154,7 @@ class Listener:
         self._has_replicas = standby or partitions is not None
         self._owner: trio.lowlevel.TrioToken | None = None
         self._runner: Runner
-        deliver = partial(make_delivery, handle, on_error, partial(conn.append, credentials=credentials), batch=batch)
+        append = partial(conn.append, credentials=credentials)
         monitor_of = partial(Monitor, self._name, checkpoints, has_policy=isinstance(last_resort(on_error), DeadLetter))
         if partitions is not None:
             if (checkpoint_events, checkpoint_seconds, caught_up) != (1, inf, None):
@@ -167,14 +166,16 @@ class Listener:
             options = Options(
                 name=self._name,
                 source=self._source,
+                handle=handle,
+                on_error=on_error,
+                append=append,
                 store=store,
                 partitions=check_integer("partitions", partitions, 1, MAX_PARTITIONS),
                 key=key,
                 key_version=version,
                 connections=CONNECTIONS if concurrency is _ONE else check_event_count("concurrency", concurrency),
-                batch=None if batch is None else check_event_count("batch", batch),
+                batch=batch,
                 monitor=monitor_of(version),
-                make_delivery=deliver,
             )
             self._runner = PartitionedRunner(options, control)
         else:
@@ -183,20 +184,21 @@ class Listener:
             progress = _make_progress(
                 checkpoints, self._name, self._source, concurrency, checkpoint_events, checkpoint_seconds
             )
-            monitor, queues = monitor_of(DEFAULT_KEY), None
-            if monitor.has_policy and isinstance(progress, TransactionalProgress):
-                queues = KeyQueues(monitor, self._source, progress, entity_of)
-            delivery = deliver(progress, control.stop_signal, queues, concurrency=concurrency, key=key)
-            self._runner = PlainRunner(
-                self._source,
-                control,
-                checkpoints,
-                delivery,
-                monitor=monitor,
-                queues=queues,
+            plain = PlainOptions(
+                name=self._name,
+                source=self._source,
+                handle=handle,
+                on_error=on_error,
+                append=append,
+                batch=batch,
+                monitor=monitor_of(DEFAULT_KEY),
+                checkpoints=checkpoints,
                 standby=standby,
                 caught_up=caught_up,
+                concurrency=concurrency,
+                key=key,
             )
+            self._runner = PlainRunner(plain, control, progress)
         check_parameters(handle, "event", *["db"] * isinstance(checkpoints, TransactionalCheckpoints))
 
     def __repr__(self) -> str:
@@ -211,7 +213,7 @@ class Listener:
     @property
     def status(self) -> ListenerStatus:
         """Its state, its checkpoint, and how much is left. Any thread may ask for it."""
-        self._runner.backlog.was_read = True
+        self._runner.backlog.note_read()
         return self._runner.status
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

@@ -40,7 +40,7 @@ def comparing_handlers(claim: tuple[str, object], handle: object) -> Iterator[No
 def _names_of(handle: Any) -> object:
     handle = unwrap(handle)
     if isinstance(handle, Handlers):
-        functions = [*handle._by_type.items(), ("", handle._otherwise)]  # noqa: SLF001 - no part of the interface
+        functions = [*handle._by_type.items(), ("", handle._otherwise)]
         return {type_: _names_of(function) for type_, (function, _) in functions}
     if isinstance(handle, partial):
         return _names_of(handle.func)

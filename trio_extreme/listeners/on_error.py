@@ -99,6 +99,11 @@ def last_resort(on_error: OnError) -> Skip | Stop | Park | DeadLetter | None:
     return on_error.then if isinstance(on_error, Retry) else on_error
 
 
+def max_retries(on_error: OnError | NakAction) -> int:
+    """Return the number of retries that a policy grants to an event."""
+    return on_error.times if isinstance(on_error, Retry) else 0
+
+
 def decide(on_error: OnError | NakAction, retries: int, event: Event, *, is_of_log: bool) -> OnError | NakAction:
     """Return the policy for an event that has failed again after this many retries. `Retry` means one more."""
     if isinstance(on_error, Retry):

@@ -18,22 +18,24 @@ from typing import Any
 
 import trio
 
-from trio_extreme.checkpoints.base import CheckpointMoved, Checkpoints, DatabaseUnavailable
+from trio_extreme.checkpoints.base import CheckpointMoved, DatabaseUnavailable
 from trio_extreme.checkpoints.sql.driver_store import lock_timeout_of
+from trio_extreme.checkpoints.sql.session import Session
 from trio_extreme.checkpoints.sql.store import own_session
 from trio_extreme.listeners.control import Control
-from trio_extreme.listeners.dead_letters.monitor import LOOKING, Monitor
-from trio_extreme.listeners.dead_letters.queues import KeyQueues
-from trio_extreme.listeners.delivery import Delivery
+from trio_extreme.listeners.dead_letters.monitor import LOOKING
+from trio_extreme.listeners.dead_letters.queues import KeyRange
+from trio_extreme.listeners.dispatch import Dispatcher
 from trio_extreme.listeners.handlers import Handler, call_handler
-from trio_extreme.listeners.lag import HALTED, Lag
-from trio_extreme.listeners.progress import is_before
+from trio_extreme.listeners.lag import Backlog, Lag
+from trio_extreme.listeners.options import PlainOptions
+from trio_extreme.listeners.partitions.layouts import entity_of
+from trio_extreme.listeners.progress import Progress, is_before
 from trio_extreme.listeners.reaching import Waiter
-from trio_extreme.listeners.resets import ResetWatch
+from trio_extreme.listeners.run import CheckpointedRun
 from trio_extreme.listeners.runner import DATABASE_DELAY, SEARCH_DELAY, Look, Replay, Runner
-from trio_extreme.listeners.source import Frontier, ServerLoss, Source
-from trio_extreme.listeners.status import Activity, ListenerState, ListenerStatus, Rate
-from trio_extreme.listeners.transactions import TransactionalProgress
+from trio_extreme.listeners.source import Frontier, ServerLoss
+from trio_extreme.listeners.status import Activity, ListenerStatus, Rate
 from trio_extreme.model.notices import CaughtUp, Checkpoint, FellBehind, Notice, Reconnected, StreamMissing
 from trio_extreme.model.values import END, Position
 from trio_extreme.net.nursery import open_plain_nursery
@@ -44,11 +46,17 @@ logger = logging.getLogger("trio_extreme.listeners")
 _CLEANUP_TIME = 5.0
 """Seconds for storing the last checkpoint when a listener ends."""
 
-_STANDBY_DELAY, _AWAITED_DELAY = 0.2, 0.05
-"""Seconds between two looks of a waiting replica at the lock and the checkpoint, and the same during `reached`."""
+_STANDBY_DELAY = 0.2
+"""Seconds after which a standby tries the lock and loads the checkpoint again."""
 
-_QUIET_DELAY, _QUIET_LOAD_DELAY = 1.25, 5.0
-"""Seconds between two looks at the lock, and at the checkpoint, while no events come."""
+_AWAITED_DELAY = 0.05
+"""Replaces `_STANDBY_DELAY` while a task waits in `reached`."""
+
+_QUIET_DELAY = 1.25
+"""Seconds after which a standby tries the lock again, while no events are written."""
+
+_QUIET_LOAD_DELAY = 5.0
+"""Seconds after which a standby loads the checkpoint again, while no events are written."""
 
 _RIVAL_DELAY = 1.0
 """Seconds for which a replica leaves the events to another that has committed first."""
@@ -60,74 +68,71 @@ _LEAVING_NAME = "its store to release the name"
 class PlainRunner(Runner):
     """Runs a listener without partitions."""
 
-    def __init__(
-        self,
-        source: Source,
-        control: Control,
-        checkpoints: Checkpoints,
-        delivery: Delivery,
-        *,
-        monitor: Monitor,
-        queues: KeyQueues | None,
-        standby: bool,
-        caught_up: Callable[[], Awaitable[object]] | None,
-    ) -> None:
-        self.handler, self.progress, self.delivery = delivery.handler, delivery.handler.progress, delivery
-        super().__init__(source, control, monitor, self.progress.waits, self.progress.waiters)
-        self.checkpoints, self.standby, self.caught_up = checkpoints, standby, caught_up
-        #: The subscription has handed out all stored events. The state is LIVE once they are handled too.
-        self.has_all_stored = False
-        self.rate = Rate()
-        self._queues = queues
-        self._resets = ResetWatch(source, self.waits.who, self.handler.note_error)
-        self.lag = Lag(source, self.progress, delivery, self._is_held_up)
-        self.backlog, self._watch_lag = self.lag.backlog, self.lag.watch
-        # `reached` has waited in vain for it to be started.
+    current: CheckpointedRun[Progress]
+
+    def __init__(self, options: PlainOptions, control: Control, progress: Progress) -> None:
+        super().__init__(options, control, progress.waits, progress.waiters)
+        self.progress = progress
+        self.backlog = Backlog(options.source, self._is_held_up)
+        self._options = options
+        self._rate = Rate()
+        # True once `reached` has waited in vain for the listener to be started.
         self._is_observer = False
-        # It gives up its lock, because it has lost the server.
-        self._is_cut_off = False
-        # It stops gracefully.
-        self._is_finishing = False
-        self._task: trio.lowlevel.Task | None = None
         # The last finding of `reached` in the store, for the log.
         self._finding = "its store has not answered"
+        self._build(CheckpointedRun(progress), None)
+
+    def _build(self, run: CheckpointedRun[Progress], task: trio.lowlevel.Task | None) -> None:
+        """Make a run the current one, with new parts."""
+        options = self._options
+        keys = KeyRange(entity_of, self._get_session)
+        self._dispatcher = Dispatcher(options, run, keys, concurrency=options.concurrency, key=options.key)
+        self.delivery = self._dispatcher.delivery
+        self._queues = self._dispatcher.queues
+        self.lag = Lag(self.source, self.progress, self.delivery, self.backlog)
+        self._task = task
+        self._stands_by = options.standby
+        self._stored_at_loss = self.progress.stored
+        # True while the listener gives up its lock, or stays without it, because it has lost the server.
+        self._is_cut_off = False
+        self.current = run
 
     @property
     def status(self) -> ListenerStatus:
-        handled = self.progress.handled
-        end, lag_events, lag_seconds = self.lag.measure(is_live=self.has_all_stored)
+        run = self.current
+        handled = run.handled
+        lag = self.lag.measure(is_live=run.has_all_stored)
         return ListenerStatus(
-            state=self.source.unless_offline(self.control.state),
-            place=self.progress.last_handled,
-            end=end,
-            lag_events=lag_events,
-            lag_seconds=lag_seconds,
-            last_error=self.handler.last_error,
+            state=self.source.unless_offline(run.state),
+            place=run.progress.last_handled,
+            end=lag.end,
+            lag_events=lag.events,
+            lag_seconds=lag.seconds,
+            last_error=run.last_error,
             handled=handled,
-            per_second=self.rate.per_second(handled),
-            errors=self.handler.errors,
-            stalled_since=self.waits.stalled_since,
+            per_second=self._rate.per_second(handled),
+            errors=run.errors,
+            stalled_since=run.waits.stalled_since,
             dead_letters=self.monitor.entries,
             dead_letter_seconds=self.monitor.oldest_seconds,
         )
 
     def _is_held_up(self) -> bool:
-        return self.control.state in HALTED or self.waits.stalled_since is not None
+        return self.current.is_halted or self.waits.stalled_since is not None
 
     def activities(self) -> dict[int, Activity]:
-        handler = self.handler
-        return {0: Activity(self.progress.checkpoint, self.lag.oldest, handler.last_error, bool(handler.retried))}
+        is_retrying = bool(self._dispatcher.handler.retried)
+        return {0: Activity(self.progress.checkpoint, self.lag.oldest, self.current.last_error, is_retrying)}
 
     async def finish(self) -> None:
-        # As for a pause. A final signal would leave gaps between the events that have begun.
-        self._is_finishing = True
-        self.control.stop_signal.set()
+        run = self.current
+        run.finish()
         await trio.lowlevel.checkpoint()
-        if self.control.is_working:
-            await self.control.until_idle()
+        if run.is_working:
+            await run.until_idle()
 
     def count_unfinished(self) -> int:
-        return self.delivery.count_unfinished()
+        return self._dispatcher.count_unfinished()
 
     def runs_handlers(self, task: trio.lowlevel.Task) -> bool:
         return task is self._task or task.parent_nursery is self.delivery.workers
@@ -136,14 +141,15 @@ class PlainRunner(Runner):
         return super().holds_up(task, checkpoint) and not self.delivery.handles_later_event(task, checkpoint)
 
     def _prepare_patch(self, handle: Handler) -> Replay:
-        call = self.progress.handle_patch if isinstance(self.progress, TransactionalProgress) else call_handler
-        return partial(call, handle), self.progress.last_handled
+        return partial(self.progress.handle_patch, handle), self.progress.last_handled
 
     async def _reset(self, clear: Callable[[Any], Awaitable[object]]) -> None:
-        assert isinstance(self.progress, TransactionalProgress)
         await self.progress.reset(self.source.rebuilt, clear)
         if self._queues is not None:
             self._queues.note_cleared()
+
+    async def _watch_lag(self) -> None:
+        await self.lag.watch()
 
     # --- reached
 
@@ -151,15 +157,16 @@ class PlainRunner(Runner):
         progress = self.progress
         await trio.lowlevel.checkpoint()
         while True:
-            before, rollbacks = progress.stored, progress.rollbacks
+            before = progress.stored
+            rollbacks = progress.rollbacks
             is_left = is_before(progress.checkpoint, checkpoint)
-            if is_left and (progress.ended or not await self.waiters.wait(checkpoint, self._search)):
+            if is_left and (self.current.has_ended or not await self.waiters.wait(checkpoint, self._search)):
                 raise self._ended_before(checkpoint)
             if progress.rollbacks != rollbacks:
                 continue
             stored = progress.stored
             is_news = is_before(before, checkpoint) and not is_before(stored, checkpoint)
-            if is_news or not self.has_run or not isinstance(progress, TransactionalProgress):
+            if is_news or not self.has_run or self.current.has_ended:
                 return
             # The listener learns of a rebuild by another process only a moment later.
             if not await progress.went_back(stored, checkpoint):
@@ -178,15 +185,13 @@ class PlainRunner(Runner):
             with own.until_done(SEARCH_DELAY):
                 await trio.sleep_forever()
             self._is_observer = True
-        # Otherwise each look would connect, and run `setup`. The lock is never asked for.
-        connects = not (self.has_run or own.is_done) and isinstance(self.progress, TransactionalProgress)
-        async with self.checkpoints.stand_by(self.progress.name) if connects else nullcontext():
+        async with nullcontext() if self.has_run or own.is_done else self.progress.observing():
             yield self._look if self.has_run else self._look_in_store
 
     async def _look(self, own: Waiter) -> None:
         if (oldest := self.lag.oldest) is not None:
             self.waiters.release(Frontier(oldest, oldest.checkpoint).covers)
-        elif self.control.state in (ListenerState.LIVE, ListenerState.WAITING):
+        elif self.current.is_live or self.current.is_waiting:
             await self._look_past(self.progress.checkpoint, own, self.waiters.ticket)
 
     async def _look_in_store(self, own: Waiter) -> None:
@@ -210,24 +215,25 @@ class PlainRunner(Runner):
 
     # --- the lock
 
-    def _begin(self) -> None:
-        self._task, self._stands_by = trio.lowlevel.current_task(), self.standby
-        self._stored_at_loss = self.progress.stored
-        self.control.stop_signal.is_final = self.progress.ended = self._is_cut_off = self._is_finishing = False
-        self.control.set_busy()
+    def _begin(self, task_status: trio.TaskStatus[None]) -> None:
+        run = CheckpointedRun(self.progress, task_status, previous=self.current)
+        self.progress.begin_run(self._options.on_error, run.note_error)
+        self._build(run, trio.lowlevel.current_task())
+        run.set_busy()
 
     async def _connect_and_work(self) -> None:
-        while not self.control.stop_signal.is_final and not self._is_finishing:
+        run = self.current
+        while not run.stop_signal.is_final and not run.is_finishing:
             while self._is_cut_off:
-                self.control.state = ListenerState.OFFLINE
+                run.go_offline()
                 if await self.source.ping():
                     self._is_cut_off = False
                 else:
                     await trio.sleep(DATABASE_DELAY)
             async with self._hold_when_free() if self._stands_by else self._hold(), self._leaving_if_cut_off():
-                # After a loss, the database may still keep the lock of our own old connection.
-                self._stands_by = self.standby or isinstance(self.progress, TransactionalProgress)
-                with self.handler.attempt():
+                # After a lost connection, the listener may have to wait for its own old lock.
+                self._stands_by = self._options.standby or self.progress.lock_may_linger
+                with self._dispatcher.decode_retries.attempt():
                     await self._work()
 
     @asynccontextmanager
@@ -235,14 +241,14 @@ class PlainRunner(Runner):
         """Stop after the current event if the server is lost for long, so that a replica that has it takes over."""
 
         async def watch(seconds: float) -> None:
-            loss, control = ServerLoss(self.source, seconds), self.control
-            while not loss.has_lasted() or control.is_paused or control.intervention:  # noqa: ASYNC110 - no event
+            loss = ServerLoss(self.source, seconds)
+            while not loss.has_lasted() or self.control.is_halting:  # noqa: ASYNC110 - no event
                 await trio.sleep(seconds / 4)
             loss.report(self.waits.who, "its lock")
             self._is_cut_off = True
-            control.stop_signal.set()
+            self.current.stop_signal.set()
 
-        if not self.standby or (seconds := lock_timeout_of(self.checkpoints)) is None:
+        if not self._options.standby or (seconds := lock_timeout_of(self._options.checkpoints)) is None:
             yield
             return
         async with open_plain_nursery() as nursery:
@@ -252,34 +258,32 @@ class PlainRunner(Runner):
 
     def _go_offline(self, error: DatabaseUnavailable) -> bool:
         # A database that accepts connections and fails at the next event has not come back.
-        is_in_doubt = self.control.state in (ListenerState.OFFLINE, ListenerState.CATCHING_UP)
+        is_in_doubt = self.current.is_offline or self.current.is_catching_up
         had_worked = not is_in_doubt or self.progress.stored != self._stored_at_loss
-        self.control.state, self.handler.last_error = ListenerState.OFFLINE, error
         self._stored_at_loss = self.progress.stored
-        self.control.set_idle()
+        self.current.go_offline(error)
         return had_worked
 
     def _end(self) -> None:
-        self.control.state, self._task = ListenerState.STOPPED, None
-        self._release_queues()
-        self.progress.end()
-        self.control.set_idle()
+        self._task = None
+        self._dispatcher.release_queues()
 
     def _hold(self) -> AbstractAsyncContextManager[None]:
-        return self.waits.around(self.checkpoints.hold(self.progress.name), _TAKING_NAME, _LEAVING_NAME)
+        return self.waits.around(self._options.checkpoints.hold(self.progress.name), _TAKING_NAME, _LEAVING_NAME)
 
     @asynccontextmanager
     async def _hold_when_free(self) -> AsyncIterator[None]:
-        standing_by = self.checkpoints.stand_by(self.progress.name)
+        standing_by = self._options.checkpoints.stand_by(self.progress.name)
         async with self.waits.around(standing_by, _TAKING_NAME, _LEAVING_NAME) as try_hold:
             with self.waits.probing(self._stalled_replica):
                 await self._until_held(try_hold)
-            if self.control.state in (ListenerState.WAITING, ListenerState.OFFLINE):
+            if self.current.is_waiting or self.current.is_offline:
                 logger.info("listener %r continues from the stored checkpoint", self.progress.name)
             yield
 
     async def _until_held(self, try_hold: Callable[[], Awaitable[bool]]) -> None:
-        lag, load_at = self.lag, -inf
+        lag = self.lag
+        load_at = -inf
         try:
             while not await self._try_hold(try_hold):
                 if not lag.is_quiet or self.waiters.heap or trio.current_time() >= load_at:
@@ -287,7 +291,7 @@ class PlainRunner(Runner):
                     load_at = trio.current_time() + _QUIET_LOAD_DELAY
                 await self._count_dead_letters()
                 self._wait_for_other_replica()
-                lag.is_standby = True
+                lag.note_standby(is_standby=True)
                 if not self.waiters.heap:
                     with trio.move_on_after(_QUIET_DELAY if lag.is_quiet else _STANDBY_DELAY) as scope:
                         await self.waiters.until_news()
@@ -295,7 +299,7 @@ class PlainRunner(Runner):
                         continue
                 await trio.sleep(_AWAITED_DELAY)
         finally:
-            lag.is_standby = False
+            lag.note_standby(is_standby=False)
 
     async def _try_hold(self, try_hold: Callable[[], Awaitable[bool]]) -> bool:
         with self.waits.of(_TAKING_NAME):
@@ -304,63 +308,64 @@ class PlainRunner(Runner):
     def _stalled_replica(self) -> str | None:
         """Describe the wait for the working replica, if a checkpoint is overdue: a frozen one cannot log."""
         left = self.lag.measure(is_live=False).events or 0
-        if self.control.state is not ListenerState.WAITING or left < self.progress.max_unstored:
+        if not self.current.is_waiting or left < self.progress.max_unstored:
             return None
         return f"the active replica to get past checkpoint {self.progress.last_handled}"
 
     def _wait_for_other_replica(self) -> None:
-        if self.control.state is not ListenerState.WAITING:
+        run = self.current
+        if not run.is_waiting:
             logger.info("listener %r waits while another replica works", self.progress.name)
-        self._release_queues()
-        self.control.state = ListenerState.WAITING
-        self.control.set_idle()
-        self.control.report_started()
+        self._dispatcher.release_queues()
+        run.stand_by()
+        run.set_idle()
+        run.report_started()
 
     # --- the dead letters
 
-    async def _load_dead_letters(self) -> None:
+    def _find_session(self) -> Session | None:
+        """Return the listener's own connection to its store, or None if the store cannot have dead letters."""
         store = self.monitor.store
-        if store is None or (session := own_session(store, self.progress.name)) is None:
+        return None if store is None else own_session(store, self.progress.name)
+
+    def _get_session(self) -> Session:
+        session = self._find_session()
+        assert session is not None
+        return session
+
+    async def _load_dead_letters(self) -> None:
+        if (session := self._find_session()) is None:
             return
         with self.waits.of(LOOKING):
             if self._queues is not None:
                 await self.monitor.prepare(session)
             await self.monitor.check(session)
             if self._queues is not None:
-                await self._queues.load(session)
+                await self._queues.load()
 
     async def _count_dead_letters(self) -> None:
         monitor = self.monitor
-        if monitor.has_policy and monitor.store and (session := own_session(monitor.store, self.progress.name)):
+        if monitor.has_policy and (session := self._find_session()) is not None:
             with self.waits.of(LOOKING):
-                is_known = monitor.summary is not None and self.control.state is ListenerState.WAITING
+                is_known = monitor.summary is not None and self.current.is_waiting
                 await (monitor.poll(session) if is_known else monitor.prepare(session))
-
-    def _release_queues(self) -> None:
-        if self._queues is not None:
-            self._queues.release()
 
     # --- the checkpoint
 
     async def _work(self) -> None:
         progress = self.progress
-        if not isinstance(progress, TransactionalProgress):
-            await self._find_start()
-            await self._run_until_stopped()
-            return
+        standby = self._options.standby
         while True:
             try:
                 await self._find_start()
-                async with progress.watched(standby=self.standby):
+                async with progress.watched(standby=standby):
                     await self._run_until_stopped()
-            except CheckpointMoved:
-                before = progress.stored
-                await progress.load(self.source.before_start)  # noqa: ASYNC120 - the next run finds it too
-                is_explained = progress.stored != before and not progress.is_rivals(before, progress.stored)
-                if is_explained or progress.stored == self.source.rebuilt:
+            except CheckpointMoved as moved:
+                has_rival = await progress.reload(moved, self.source.before_start)  # noqa: ASYNC120 - the next run finds it too
+                if not has_rival or progress.stored == self.source.rebuilt:
                     logger.info("listener %r continues from the stored checkpoint, which has changed", progress.name)
                     continue
-                if not self.standby:
+                if not standby:
                     raise
             else:
                 return
@@ -395,22 +400,15 @@ class PlainRunner(Runner):
 
     async def _run_until_stopped(self) -> None:
         """Handle events, and wait in between while the listener is paused, patched or rebuilt."""
-        control = self.control
+        run = self.current
         has_database = True
         try:
-            while not (control.stop_signal.is_final or self._is_cut_off or self._is_finishing):
+            while not (run.stop_signal.is_final or run.is_finishing or self._is_cut_off):
                 await self.progress.store()
-                control.is_working = True
-                control.set_idle()
-                while control.is_paused or control.intervention is not None:
-                    self.control.state = (
-                        ListenerState.PAUSED if control.intervention is None else ListenerState.PATCHING
-                    )
-                    self.control.report_started()
-                    with self.waits.probing(self._stalled_pause):
-                        await control.until_changed()
-                control.set_busy()
-                if not self._is_cut_off and not self._is_finishing:
+                run.start_working()
+                await self._wait_while_halted()
+                run.set_busy()
+                if not run.is_finishing and not self._is_cut_off:
                     await self._follow()
             await self.progress.store()
         except DatabaseUnavailable:
@@ -419,7 +417,21 @@ class PlainRunner(Runner):
         finally:
             if has_database:
                 await self._store_last_checkpoint()  # noqa: ASYNC102 - it is shielded
-            await control.stop_working()  # noqa: ASYNC102 - it is shielded
+            run.stop_working()
+            await self.control.end_patch()  # noqa: ASYNC102 - it is shielded
+
+    async def _wait_while_halted(self) -> None:
+        run = self.current
+        control = self.control
+        while control.is_halting:
+            if control.intervention is None:
+                run.pause()
+            else:
+                run.make_way()
+            run.report_started()
+            control.take_change()
+            with self.waits.probing(self._stalled_pause):
+                await control.until_changed()
 
     def _stalled_pause(self) -> str | None:
         if self.control.is_paused and self.lag.measure(is_live=False).events:
@@ -428,42 +440,46 @@ class PlainRunner(Runner):
 
     async def _follow(self) -> None:
         """Handle events until the stop signal is set."""
-        stop_signal, progress, lag = self.control.stop_signal, self.progress, self.lag
-        self.control.state = ListenerState.CATCHING_UP
-        async with self.delivery.opened(), self.source.subscribe(after=progress.checkpoint) as events:
-            lag.follow(events)
+        run = self.current
+        run.catch_up()
+        async with self.delivery.opened(), self.source.subscribe(after=self.progress.checkpoint) as events:
+            self.lag.follow(events)
             try:
-                while not stop_signal.is_set:
-                    if self.has_all_stored and self.control.state is not ListenerState.LIVE:
-                        if self.delivery.is_past_mark:
-                            await self._go_live()
-                            continue
-                        if self.caught_up is not None:
-                            # It runs between the stored events and the new ones.
-                            with stop_signal.waiting() as progress.waiting:
-                                await trio.sleep_forever()
-                            continue
-                    deadline = progress.deadline
-                    if self._queues is not None:
-                        await self._queues.work()
-                        if self.has_all_stored:
-                            deadline = min(self._queues.due, self.monitor.poll_at)
-                    items: Sequence[Any] = ()
-                    lag.is_receiving = True
-                    with stop_signal.waiting(deadline) as progress.waiting:
-                        items = await (events.next_list_with_notices() if self.has_all_stored else self._read(events))
-                    lag.stop_receiving()
-                    if items:
-                        # `CaughtUp` follows a missing stream, and must come before what is appended after the start.
-                        if not isinstance(items[0], StreamMissing):
-                            self.control.report_started()
-                        await self._receive(items)
-                    elif not stop_signal.is_set and trio.current_time() >= progress.deadline:
-                        await progress.store()
+                while not run.stop_signal.is_set:
+                    is_about_to_go_live = run.has_all_stored and not run.is_live
+                    if is_about_to_go_live and self.delivery.is_past_mark:
+                        await self._go_live()
+                    elif is_about_to_go_live and self._options.caught_up is not None:
+                        # `caught_up` must run after the stored events, and before any new event.
+                        with run.wakeup.until():
+                            await trio.sleep_forever()
+                    else:
+                        await self._take_step(events)
                 await self.delivery.finish()
             finally:
-                self.has_all_stored = False
-                lag.follow(None)
+                run.note_unsubscribed()
+                self.lag.follow(None)
+
+    async def _take_step(self, events: CatchUpSubscription[Any]) -> None:
+        """Retry the dead letters that are due. Then wait for events and deliver them, unless other work comes first."""
+        run = self.current
+        deadline = self.progress.deadline
+        if self._queues is not None:
+            await self._queues.work()
+            if run.has_all_stored:
+                deadline = min(self._queues.due, self.monitor.poll_at)
+        items: Sequence[Any] = ()
+        self.lag.start_receiving()
+        with run.wakeup.until(deadline):
+            items = await (events.next_list_with_notices() if run.has_all_stored else self._read(events))
+        self.lag.stop_receiving()
+        if items:
+            # `CaughtUp` follows `StreamMissing`, and must come before any event that is appended after the start.
+            if not isinstance(items[0], StreamMissing):
+                run.report_started()
+            await self._receive(items)
+        elif not run.stop_signal.is_set and trio.current_time() >= self.progress.deadline:
+            await self.progress.store()
 
     async def _read(self, events: CatchUpSubscription[Any]) -> Sequence[Any]:
         """Return the next stored events or notice. Unlike for new events, the server owes an answer."""
@@ -471,31 +487,31 @@ class PlainRunner(Runner):
             return await events.next_list_with_notices()
 
     async def _go_live(self) -> None:
-        self.control.state = ListenerState.LIVE
+        self.current.go_live()
         self.waiters.note_news()
-        if self.caught_up is None:
+        if self._options.caught_up is None:
             await trio.lowlevel.checkpoint()
             return
         with self.waits.of("its function caught_up"):
-            await call_handler(self.caught_up, argument="caught_up")
+            await call_handler(self._options.caught_up, argument="caught_up")
 
     async def _receive(self, items: Sequence[Any]) -> None:
         """Deliver some events, or act on a notice."""
         notice = items[0]
         if not isinstance(notice, Notice):
-            self.lag.receive(items, is_live=self.has_all_stored)
+            self.lag.receive(items, is_live=self.current.has_all_stored)
             if self._resets.is_needed:
                 await self._resets.check(items, self.progress.checkpoint)
-            await (self.delivery.deliver(items) if self._queues is None else self._queues.deliver(self.delivery, items))
-            self.rate.sample(self.progress.handled)
+            await self._dispatcher.deliver(items)
+            self._rate.sample(self.progress.handled)
             return
         if isinstance(notice, Checkpoint):
             await self.delivery.skip_to(notice.position)
         elif isinstance(notice, FellBehind | Reconnected):
-            self.control.state, self.has_all_stored = ListenerState.CATCHING_UP, False
+            self.current.catch_up()
         elif isinstance(notice, CaughtUp):
             # Without `caught_up`, a slow event need not hold up the new events of other keys.
-            self.has_all_stored = True
+            self.current.note_all_stored()
             self.delivery.mark()
             self.lag.catch_up()
         await trio.lowlevel.checkpoint_if_cancelled()

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
 from math import inf
+from typing import Any
 
 import trio
 
-from trio_extreme.checkpoints.base import Checkpoints
+from trio_extreme.checkpoints.base import CheckpointMoved, Checkpoints
 from trio_extreme.checkpoints.texts import BEFORE_FIRST, filter_mark, from_text, split_mark, to_text
 from trio_extreme.former_pickles import enter
+from trio_extreme.listeners.handlers import call_handler
+from trio_extreme.listeners.on_error import OnError
 from trio_extreme.listeners.partitions.layouts import refuse_partitions
 from trio_extreme.listeners.reaching import Waiters
 from trio_extreme.listeners.stalls import HANDLER, Waits
@@ -27,6 +31,8 @@ class Progress:
 
     #: The words with which the log describes the wait for a handler.
     handling = HANDLER
+    #: Whether the store may still keep the lock of a connection that was lost.
+    lock_may_linger = False
 
     def __init__(
         self,
@@ -45,9 +51,6 @@ class Progress:
         #: Everything up to here counts as handled. None if nothing was ever stored.
         self.checkpoint: int | Position | None = None
         self.stored: int | Position | None = None
-        self.ended = False
-        #: Gets the error of a transaction that is retried at once.
-        self.on_retry: Callable[[Exception], object] = id
         #: The number of handled events at which the checkpoint is stored at the latest.
         self.max_unstored = events
         #: The number of events that were handled since the listener was created.
@@ -59,8 +62,6 @@ class Progress:
         self.waiters = Waiters()
         #: The time by which the checkpoint has to be stored.
         self.deadline = inf
-        #: The scope in which the listener waits for events. It gets the deadline, whichever task sets that.
-        self.waiting = trio.CancelScope()
         self._timer = trio.CancelScope()
         self._checkpoints = checkpoints
         self._mark = filter_mark(filter)
@@ -126,15 +127,11 @@ class Progress:
         try:
             checkpoint, unstored, started_at = self.checkpoint, self._unstored, trio.current_time()
             if checkpoint is not None and checkpoint != self.stored:
-                # Not `waits.of`, which would be more calls for each event.
-                waits, wait = self.waits, object()
-                waits.open[wait] = STORING, checkpoint
-                if waits.is_asleep:
-                    waits.wake()
+                wait = self.waits.begin(STORING, checkpoint)
                 try:
                     await self._checkpoints.store(self.name, to_text(checkpoint, self.stream) + self._mark)
                 finally:
-                    del waits.open[wait]
+                    del self.waits.open[wait]
                 self.stored = checkpoint
             else:
                 await trio.lowlevel.checkpoint()
@@ -164,10 +161,37 @@ class Progress:
         """Return the checkpoint that the store has, and change nothing here."""
         return self._from_text(await self._checkpoints.load(self.name))
 
-    def end(self) -> None:
-        """Wake all waiting tasks, because the listener has ended."""
-        self.ended = True
-        self.waiters.end()
+    # --- what a transactional store does differently
+
+    def begin_run(self, on_error: OnError, note_error: Callable[[Exception], None]) -> None:
+        """Prepare for a new run. `note_error` receives the errors of the store that the run survives."""
+
+    async def handle_patch(self, handle: Callable[..., Awaitable[object]], given: Any) -> object:
+        """Call the handler of a patch. The checkpoint stays where it is."""
+        return await call_handler(handle, given)
+
+    async def reset(self, checkpoint: int | Position, clear: Callable[..., Awaitable[object]]) -> None:
+        """Clear the read model and store a checkpoint. `Listener.rebuild` requires a store that can do that."""
+        raise NotImplementedError
+
+    async def went_back(self, known: int | Position | None, checkpoint: int | Position) -> bool:  # noqa: ARG002
+        """Return whether a rebuild has moved the stored checkpoint from the known one to before this one."""
+        return False
+
+    def observing(self) -> AbstractAsyncContextManager[object]:
+        """Return a context manager that makes repeated calls of `peek` cheap, for a listener that does not run."""
+        return nullcontext()
+
+    def watched(self, *, standby: bool) -> AbstractAsyncContextManager[None]:  # noqa: ARG002
+        """Return a context manager that raises `CheckpointMoved` if another process moves the checkpoint."""
+        return nullcontext()
+
+    async def reload(self, moved: CheckpointMoved, default: int | Position | None) -> bool:  # noqa: ARG002
+        """Load a checkpoint that has moved, and return whether another listener has advanced it.
+
+        Raises `moved` if the listener cannot continue from there.
+        """
+        raise moved
 
     async def _load_text(self) -> str | None:
         with self.waits.of("its store to load the checkpoint"):
@@ -189,7 +213,7 @@ class Progress:
 
     def _set_deadline(self, deadline: float) -> None:
         if deadline != self.deadline:
-            self.deadline = self.waiting.deadline = self._timer.deadline = deadline
+            self.deadline = self._timer.deadline = deadline
 
     def _wake(self) -> None:
         if self.waiters.heap:

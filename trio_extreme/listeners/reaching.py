@@ -26,7 +26,8 @@ class Waiter:
     def __init__(self, checkpoint: Any) -> None:
         self.checkpoint = checkpoint
         self.since = trio.current_time()
-        self.is_done = self.is_reached = False
+        self.is_done = False
+        self.is_reached = False
         self.scope = trio.CancelScope()
 
     @contextmanager
@@ -62,8 +63,10 @@ class Waiters:
     async def wait(self, checkpoint: Any, search: Callable[[Waiter], Awaitable[None]]) -> bool:
         """Return True after `release`, or False after `end`. `search` runs until its waiter is done."""
         waiter = Waiter(checkpoint)
-        self.ticket = ticket = self.ticket + 1
-        self._open[ticket], self._searcher = waiter, self._searcher or waiter
+        ticket = self.ticket + 1
+        self.ticket = ticket
+        self._open[ticket] = waiter
+        self._searcher = self._searcher or waiter
         heappush(self.heap, (checkpoint, ticket, waiter))
         self.note_news()
         try:
@@ -81,11 +84,13 @@ class Waiters:
         """End the waits for the checkpoints that are reached. With one of them, all lower ones must be."""
         too_new = []
         while self.heap and is_reached(self.first):
-            _, ticket, waiter = entry = heappop(self.heap)
+            entry = heappop(self.heap)
+            _, ticket, waiter = entry
             if ticket > up_to_ticket:
                 too_new.append(entry)
             else:
-                waiter.is_done = waiter.is_reached = True
+                waiter.is_done = True
+                waiter.is_reached = True
                 waiter.scope.cancel()
         for entry in too_new:
             heappush(self.heap, entry)
@@ -127,7 +132,8 @@ class SharedCall(Generic[T]):
 
     def __init__(self, function: Callable[[], Awaitable[T]]) -> None:
         self._function = function
-        self._begun = self._done = 0
+        self._begun = 0
+        self._done = 0
         self._running: trio.Event | None = None
 
     async def __call__(self) -> T:
@@ -135,9 +141,11 @@ class SharedCall(Generic[T]):
         while self._running is not None and self._done < wanted:
             await self._running.wait()
         if self._done < wanted:
-            self._begun, self._running = self._begun + 1, trio.Event()
+            self._begun = self._begun + 1
+            self._running = trio.Event()
             try:
-                self._result, self._done = await self._function(), self._begun
+                self._result = await self._function()
+                self._done = self._begun
             finally:
                 self._running.set()
                 self._running = None

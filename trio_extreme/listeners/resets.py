@@ -44,13 +44,17 @@ class ResetWatch:
 
     async def check(self, events: Sequence[Any], after: Any) -> None:
         """Look at the events that follow a checkpoint, before they are handled."""
-        number, epoch = events[-1].checkpoint, _epoch_of(events[-1])
+        number = events[-1].checkpoint
+        epoch = _epoch_of(events[-1])
         if epoch is None:
             self.is_needed = self._epoch is not None
             return
         if number <= self._number:
             return
-        known, known_at, self._number, self._epoch = self._epoch, self._number, number, epoch
+        known = self._epoch
+        known_at = self._number
+        self._number = number
+        self._epoch = epoch
         if epoch == _NEVER_RESET:
             return
         if after is None or after < 0:
@@ -67,7 +71,8 @@ class ResetWatch:
 
     async def _epoch_before(self, first: Event, checkpoint: int) -> int | None:
         """Return the epoch of the link at a checkpoint, or else that of the next one."""
-        source, epoch = self._source, _epoch_of(first)
+        source = self._source
+        epoch = _epoch_of(first)
         with trio.move_on_after(_READ_TIME), background_check("a projection's epoch"):
             if (link := await source.read_record(source.stream, checkpoint)) is not None:
                 return _epoch_of(link)

@@ -45,7 +45,8 @@ class _Series:
         if not (self.reminder.take() or is_news):
             return False
         self._changes += is_news
-        self.cause, self._logged_at = cause, now
+        self.cause = cause
+        self._logged_at = now
         return True
 
 
@@ -94,7 +95,8 @@ class Retries:
         """Note that the call with this key in `Waits.open` has failed, after this many retries."""
         _, given = self._waits.open[wait]
         self._waits.open[wait] = f"{HANDLER}, where attempt {retries + 1} has raised {type(error).__name__}", given
-        cause, quiet = _traceback(error), trio.current_time() - self._failed_at
+        cause = _traceback(error)
+        quiet = trio.current_time() - self._failed_at
         self._failed_at = trio.current_time()
         if self._series is None or (not retries and quiet >= PATIENCE):
             self._series = _Series(cause)

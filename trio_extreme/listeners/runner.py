@@ -17,14 +17,16 @@ from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable
 from trio_extreme.checkpoints.sql.session import Access, session_in
 from trio_extreme.errors import DropReason, SubscriptionDropped
 from trio_extreme.listeners.control import Control
-from trio_extreme.listeners.dead_letters.monitor import Monitor
 from trio_extreme.listeners.handlers import Handler, call_handler
 from trio_extreme.listeners.lag import Backlog
+from trio_extreme.listeners.options import ListenerOptions
 from trio_extreme.listeners.reaching import Waiter, Waiters
+from trio_extreme.listeners.resets import ResetWatch
 from trio_extreme.listeners.retry_logging import Outage, log_further_error
-from trio_extreme.listeners.source import Frontier, Source
+from trio_extreme.listeners.run import Run
+from trio_extreme.listeners.source import Frontier
 from trio_extreme.listeners.stalls import Waits
-from trio_extreme.listeners.status import Activity, ListenerState, ListenerStatus
+from trio_extreme.listeners.status import Activity, ListenerStatus
 from trio_extreme.model.events import Event
 from trio_extreme.model.values import Position
 from trio_extreme.net.nursery import open_first_error_nursery
@@ -35,8 +37,11 @@ DATABASE_DELAY = 0.5
 SEARCH_DELAY = 0.25
 """The most seconds between two looks of `reached`, and for how long an answer of the server holds."""
 
-_SHORTEST_DELAY, _STORE_DELAY = 0.002, 0.01
-"""The least seconds between two looks, and the same if each is a query."""
+_SHORTEST_DELAY = 0.002
+"""The least seconds between two checks by `reached`."""
+
+_STORE_DELAY = 0.01
+"""Replaces `_SHORTEST_DELAY` for a listener that does not run here, because each check is then a database query."""
 
 Look: TypeAlias = Callable[[Waiter], Awaitable[None]]
 
@@ -48,27 +53,32 @@ class Runner(ABC):
     """Does the work of a `Listener`, after that has checked the arguments and the caller."""
 
     backlog: Backlog
-    #: Keeps the lag in `status` up to date, for ever.
-    _watch_lag: Callable[[], Awaitable[None]]
+    #: The current run, or the last one. Before the first start, this is a run that never begins.
+    current: Run
 
-    def __init__(self, source: Source, control: Control, monitor: Monitor, waits: Waits, waiters: Waiters) -> None:
-        self.source = source
-        self.monitor = monitor
+    def __init__(self, options: ListenerOptions, control: Control, waits: Waits, waiters: Waiters) -> None:
+        self.source = options.source
+        self.monitor = options.monitor
         self.control = control
         self.waits = waits
         self.waiters = waiters
         self.has_run = False
-        # The event that `reached` has found to be left, and when.
+        self._resets = ResetWatch(options.source, waits.who, self._note_error)
+        # The event that `reached` has found to be unhandled, and the time at which it asked the server.
         self._blocker: Event | None = None
         self._asked_at = -inf
 
+    def _note_error(self, error: Exception) -> None:
+        self.current.note_error(error)
+
     async def run(self, task_status: trio.TaskStatus[None]) -> None:
         """Work until the listener ends. After the database was lost, start again from the stored checkpoint."""
-        self.control.task_status, self.has_run = task_status, True
-        outage, log_further = Outage(self.waits.who, "its database"), partial(log_further_error, self.waits.who)
-        self.monitor.summary = None
-        self._begin()
+        self.has_run = True
+        self.monitor.begin_run()
+        self._begin(task_status)
         self.waiters.note_news()
+        outage = Outage(self.waits.who, "its database")
+        log_further = partial(log_further_error, self.waits.who)
         try:
             async with self.waits.watched(), self.source.expected(), open_first_error_nursery(log_further) as nursery:
                 nursery.start_soon(self._watch_lag)
@@ -81,19 +91,23 @@ class Runner(ABC):
                     await trio.sleep(DATABASE_DELAY)
                 nursery.cancel_scope.cancel()
         finally:
+            self.current.end()
+            self.waiters.end()
             self._end()
 
     async def pause(self) -> int | Position | None:
         self.control.pause()
-        await self._until_halted(lambda: self.control.is_paused and self.control.state is not ListenerState.STOPPED)
+        self.current.stop_signal.set()
+        await self._until_halted(lambda: self.control.is_paused and not self.current.is_stopped)
         return self.status.place
 
     async def patch(self, handle: Handler, first: int | Position) -> int | Position | None:
-        if self.control.state is ListenerState.WAITING and not self.control.is_working:
+        if self.current.is_waiting and not self.current.is_working:
             raise trio.BusyResourceError(f"{self.waits.who} is waiting; call patch() on the active replica")
         with self.control.patching():
-            await self._until_halted(lambda: self.control.is_working)
-            if self.control.is_working and (replay := self._prepare_patch(handle)) is not None:
+            self.current.stop_signal.set()
+            await self._until_halted(lambda: self.current.is_working)
+            if self.current.is_working and (replay := self._prepare_patch(handle)) is not None:
                 await self._replay(*replay, first)
                 return self.status.place
         # If one scope has cancelled both the listener and this task, that is no error.
@@ -116,7 +130,8 @@ class Runner(ABC):
 
     async def rebuild(self, clear: Callable[[Any], Awaitable[object]]) -> None:
         with self.control.intervening("rebuilt"):
-            await self.control.until_idle()
+            self.current.stop_signal.set()
+            await self.current.until_idle()
             async with self.waits.watched():
                 with self.waits.of("rebuild(): its function clear, or a lock that its transaction needs"):
                     await self._reset(partial(self._clear, clear))
@@ -130,7 +145,8 @@ class Runner(ABC):
     async def _search(self, own: Waiter) -> None:
         """Find out what is reached, for all waiters, until this one is done."""
         # Not the listener's own waits: it may not run, and it is the caller that is stalled.
-        waits, outage = Waits(f"reached({own.checkpoint})"), Outage(f"reached() of {self.waits.who}", "its database")
+        waits = Waits(f"reached({own.checkpoint})")
+        outage = Outage(f"reached() of {self.waits.who}", "its database")
         with own.until_done(_SHORTEST_DELAY):
             # Usually the event is on its way.
             await trio.sleep_forever()
@@ -167,7 +183,8 @@ class Runner(ABC):
             return
         with own.until_done():
             frontier = await ask()
-            self._blocker, self._asked_at = frontier.event and deepcopy(frontier.event), trio.current_time()
+            self._blocker = frontier.event and deepcopy(frontier.event)
+            self._asked_at = trio.current_time()
             self.waiters.release(frontier.covers, ticket)
 
     def _ended_before(self, checkpoint: int | Position) -> SubscriptionDropped:
@@ -216,7 +233,12 @@ class Runner(ABC):
         return self.runs_handlers(task) or task is self.control.intervener
 
     @abstractmethod
-    def _begin(self) -> None: ...
+    def _begin(self, task_status: trio.TaskStatus[None]) -> None:
+        """Replace `current` with a new run, and build the parts of that run."""
+
+    @abstractmethod
+    async def _watch_lag(self) -> None:
+        """Keep the lag in `status` up to date, for ever."""
 
     @abstractmethod
     async def _connect_and_work(self) -> None:
@@ -227,11 +249,12 @@ class Runner(ABC):
         """Note that the database is lost. Return whether it had worked since the last time."""
 
     @abstractmethod
-    def _end(self) -> None: ...
+    def _end(self) -> None:
+        """Release the parts of the run that has just ended."""
 
     async def _until_halted(self, is_needed: Callable[[], bool]) -> None:  # noqa: ARG002 - for subclasses
         """Wait until no handler runs, or the pause or the patch that needs this is over."""
-        await self.control.until_idle()
+        await self.current.until_idle()
 
     @abstractmethod
     def _prepare_patch(self, handle: Handler) -> Replay | None: ...

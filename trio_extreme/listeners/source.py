@@ -98,7 +98,7 @@ class Source:
 
     @property
     def page_size(self) -> int:
-        size: int = self._options["page_size"] or self.conn._engine.settings.page_size  # noqa: SLF001 - internal
+        size: int = self._options["page_size"] or self.conn._engine.settings.page_size
         return size
 
     @property
@@ -207,7 +207,7 @@ class Source:
     @property
     def has_server(self) -> bool:
         """Whether the server answers, as far as is known. A connection to a proxy stays open without it."""
-        session = self.conn._engine.current.alive  # noqa: SLF001 - no part of the interface
+        session = self.conn._engine.current.alive
         return self.conn.is_connected and session is not None and not session.is_unanswered
 
     async def ping(self) -> bool:

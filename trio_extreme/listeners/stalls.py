@@ -15,7 +15,6 @@ from typing import TypeAlias, TypeVar
 
 import trio
 
-from trio_extreme.model.events import Event
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.reminders import Reminder
 
@@ -39,37 +38,36 @@ class Waits:
 
     def __init__(self, who: str) -> None:
         self.who = who
-        #: Each wait under a key of its own. Code that runs for each event uses this and `wake`, which is cheaper
-        #: than `of`.
+        #: The open waits, each under the key that `begin` has returned. Deleting the key ends the wait.
         self.open: dict[object, _Entry] = {}
-        self.is_asleep = False
         #: When the oldest wait that was logged began. Any thread may read it.
         self.stalled_since: datetime | None = None
         self._probes: list[Callable[[], str | None]] = []
         self._reminders: dict[object, Reminder] = {}
         self._logged: dict[object, datetime] = {}
+        self._is_asleep = False
         self._asleep = trio.lowlevel.ParkingLot()
 
-    def wake(self) -> None:
-        self.is_asleep = False
-        self._asleep.unpark_all()
-
-    def count_events(self) -> int:
-        """Return the number of events whose handlers are being waited for."""
-        subjects = [subject for _, subject in self.open.values()]
-        return sum(len(each) if isinstance(each, list) else isinstance(each, Event) for each in subjects)
-
-    @contextmanager
-    def of(self, what: str, subject: object = None) -> Iterator[object]:
-        """Count the block as one wait, and yield its key in `open`."""
+    def begin(self, what: str, subject: object = None) -> object:
+        """Begin a wait, and return its key in `open`. Code that runs for each event uses this instead of `of`."""
         key = object()
         self.open[key] = what, subject
-        if self.is_asleep:
+        if self._is_asleep:
             self.wake()
+        return key
+
+    @contextmanager
+    def of(self, what: str, subject: object = None) -> Iterator[None]:
+        """Count the block as one wait."""
+        key = self.begin(what, subject)
         try:
-            yield key
+            yield
         finally:
             del self.open[key]
+
+    def wake(self) -> None:
+        self._is_asleep = False
+        self._asleep.unpark_all()
 
     @contextmanager
     def probing(self, probe: Callable[[], str | None]) -> Iterator[None]:
@@ -110,7 +108,7 @@ class Waits:
         with scope:
             while True:
                 if not (self.open or self._probes):
-                    self.is_asleep = True
+                    self._is_asleep = True
                     await self._asleep.park()
                 await trio.sleep(_INTERVAL)
                 self._look()
@@ -120,7 +118,8 @@ class Waits:
         return self.open | {answer: ("{}", answer) for answer in answers}
 
     def _look(self) -> None:
-        waits, due = self._current(), []
+        waits = self._current()
+        due = []
         for key, wait in waits.items():
             if key not in self._reminders:
                 # It began after the last look.

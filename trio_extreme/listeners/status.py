@@ -114,7 +114,7 @@ class Rate:
     def __init__(self) -> None:
         self._samples: deque[tuple[float, int]] = deque()
         # Metrics are collected in a thread, which cannot ask Trio for the time.
-        self._now: Callable[[], float] = float
+        self._now: Callable[[], float] | None = None
 
     def sample(self, handled: int) -> None:
         """Note how many events have been handled in total."""
@@ -128,6 +128,8 @@ class Rate:
 
     def per_second(self, handled: int) -> float:
         """Return the mean over the last ten seconds, given how many events have been handled in total."""
+        if self._now is None:
+            return 0.0
         now = self._now()
         for since, before in tuple(self._samples):
             if 0 < now - since <= _RATE_SECONDS:

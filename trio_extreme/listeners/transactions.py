@@ -22,6 +22,7 @@ from trio_extreme.checkpoints.transactional import (
 from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.handlers import STOP, call_handler
 from trio_extreme.listeners.hook_failures import HookFailures
+from trio_extreme.listeners.on_error import OnError, Retry
 from trio_extreme.listeners.partitions.layouts import refuse_partitions
 from trio_extreme.listeners.progress import STORING, Progress, is_before
 from trio_extreme.listeners.reaching import SharedCall
@@ -42,17 +43,23 @@ class TransactionalProgress(Progress):
     """A checkpoint that moves only from the value that this listener saw last, in the handler's transaction."""
 
     handling = "its handler of {}, or for a lock that its transaction needs"
+    lock_may_linger = True
 
     def __init__(self, store: TransactionalCheckpoints[Any], name: str, stream: str, filter: Filter | None) -> None:
         super().__init__(store, name, stream, 1, inf, filter=filter)
-        #: None if every error of a hook that runs after the commit ends the listener.
-        self.hook_failures: HookFailures | None = None
+        # Without `Retry` this is None, and every error of a hook that runs after the commit ends the listener.
+        self._hook_failures: HookFailures | None = None
+        self._note_error: Callable[[Exception], None] | None = None
         self._store = store
         # The checkpoint of a commit that got no answer. It may take effect even after the next `load`.
         self._in_doubt: int | Position | None = None
         self._transactions = 0
         self._in_transaction = False
         self._peek_together = SharedCall(self.peek)
+
+    def begin_run(self, on_error: OnError, note_error: Callable[[Exception], None]) -> None:
+        self._note_error = note_error
+        self._hook_failures = HookFailures(on_error, note_error) if isinstance(on_error, Retry) else None
 
     @property
     def rest(self) -> tuple[int, str] | None:
@@ -66,7 +73,8 @@ class TransactionalProgress(Progress):
     def note_stored(self, checkpoint: int | Position) -> None:
         """Note that another task has moved the stored checkpoint here, past no event."""
         self._transactions += 1
-        self.checkpoint = self.stored = checkpoint
+        self.checkpoint = checkpoint
+        self.stored = self.checkpoint
         self._stored_text = self._to_text(checkpoint)
 
     async def handle(self, handle: _Handle, given: Any) -> object:
@@ -110,15 +118,23 @@ class TransactionalProgress(Progress):
         self._resets += 1
         self._set_stored(text, checkpoint)
 
-    def is_rivals(self, before: int | Position | None, stored: int | Position | None) -> bool:
+    def observing(self) -> AbstractAsyncContextManager[object]:
+        # Otherwise each `peek` would connect, and run `setup`. The lock is never requested.
+        return self._store.stand_by(self.name)
+
+    async def reload(self, moved: CheckpointMoved, default: int | Position | None) -> bool:  # noqa: ARG002
+        before = self.stored
+        await self.load(default)
+        return self.stored == before or self._is_rivals(before, self.stored)
+
+    def _is_rivals(self, before: int | Position | None, stored: int | Position | None) -> bool:
         """Return whether a checkpoint that replaced `before` is the work of another listener, and not of a rebuild."""
         if stored is None or stored == self._in_doubt:
             return False
         return before is None or before < stored
 
     async def went_back(self, known: int | Position | None, checkpoint: int | Position) -> bool:
-        """Return whether a rebuild has moved the stored checkpoint from the known one to before this one."""
-        if known is None or self.ended:
+        if known is None:
             return False
         try:
             stored = await self._peek_together()
@@ -142,14 +158,15 @@ class TransactionalProgress(Progress):
 
     async def _watch(self, *, standby: bool) -> None:
         while True:
-            transactions, resets = self._transactions, self._resets
+            transactions = self._transactions
+            resets = self._resets
             await trio.sleep(_WATCH_INTERVAL)
             if self._in_transaction or transactions != self._transactions:
                 continue
             text = await self._load_text()
             if (transactions, resets) != (self._transactions, self._resets) or text == self._stored_text:
                 continue
-            if standby or not self.is_rivals(self.stored, self._from_text(text)):
+            if standby or not self._is_rivals(self.stored, self._from_text(text)):
                 raise CheckpointMoved.of(self.name, self._store)
 
     async def _transact(
@@ -173,12 +190,13 @@ class TransactionalProgress(Progress):
             return STOP
         except Exception as error:
             if is_first and isinstance(error, StalePlan):
-                self.on_retry(error)
+                self._note_retry(error)
                 return await self._transact(checkpoint, handle, given, is_first=False, is_patch=is_patch)  # noqa: ASYNC120 - it is retried
             if isinstance(error, DatabaseUnavailable):
                 self._in_doubt = self._from_text(text)
             elif isinstance(error, AfterCommitError):
-                self.stored, self._stored_text = checkpoint, text
+                self.stored = checkpoint
+                self._stored_text = text
             elif error is not handlers_error:
                 await self._explain(error, None if outcome is _NOT_RETURNED else given)  # noqa: ASYNC120 - as above
             raise
@@ -187,14 +205,20 @@ class TransactionalProgress(Progress):
         if handlers_error is not None:
             msg = f"{self._store} swallowed the handler's error: its begin() must roll back and let the error propagate"
             raise CheckpointError(msg) from handlers_error
-        self.stored, self._stored_text = checkpoint, text
+        self.stored = checkpoint
+        self._stored_text = text
         return outcome
+
+    def _note_retry(self, error: Exception) -> None:
+        # The progress of a partition's patch belongs to no run.
+        if self._note_error is not None:
+            self._note_error(error)
 
     def _transaction(self, text: str, *, is_patch: bool) -> AbstractAsyncContextManager[Any]:
         transaction = self._store.transaction(self.name, self._stored_text, text)
-        if self.hook_failures is None or is_patch:
+        if self._hook_failures is None or is_patch:
             return transaction
-        return self.hook_failures.tolerated_in(transaction, text)
+        return self._hook_failures.tolerated_in(transaction, text)
 
     async def _explain(self, error: Exception, handled: Any) -> None:
         """Raise another error for one of the store, unless it fits. `handled` is what the failed commit had."""

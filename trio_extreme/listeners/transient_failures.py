@@ -31,7 +31,9 @@ class TransientFailures:
         """Count a failed attempt at an event or a batch."""
         first, last = (given[0], given[-1]) if isinstance(given, list) else (given, given)
         if first.checkpoint != self._checkpoint:
-            self._checkpoint, self._attempts, self._reminder = first.checkpoint, 0, None
+            self._checkpoint = first.checkpoint
+            self._attempts = 0
+            self._reminder = None
         self._attempts += 1
         if self._attempts >= _SPLIT_AFTER and first is not last:
             self._split = first.checkpoint, last.checkpoint

@@ -39,8 +39,11 @@ def with_body(event: Event, body: T) -> TypedEvent[T]:
     if kind in _WITHOUT_MORE_SLOTS:
         # `copy` would take as long as parsing the body.
         typed = object.__new__(_typed_class(kind))
-        typed._record, typed._resolved = event._record, event._resolved  # noqa: SLF001 - the same class
-        typed.number, typed.type, typed.data = event.number, event.type, event.data
+        typed._record = event._record
+        typed._resolved = event._resolved
+        typed.number = event.number
+        typed.type = event.type
+        typed.data = event.data
     else:
         typed = copy(event)
         if not isinstance(event, TypedEvent):

@@ -31,15 +31,23 @@ _NOTE = f"If this event type is the program's own, {_DECLARING}. Otherwise put t
 
 
 class DecodeRetries:
-    """The retries that one listener grants to undeclared types. `note_error` receives the error of a skipped event."""
+    """The retries that one run grants to undeclared types. `note_error` receives the error of a skipped event."""
 
-    def __init__(self, note_error: Callable[[Exception], None]) -> None:
+    def __init__(self, max_retries: int, note_error: Callable[[Exception], None]) -> None:
+        self._max_retries = max_retries
         self._note_error = note_error
         self._exhausted: set[str] = set()
 
-    def attempt(self, *, is_last: bool) -> AbstractContextManager[None]:
-        """Return a context manager for calls of the handler. `is_last` says that no retry follows a failure."""
-        return _attempting(_Attempt(self, is_last=is_last))
+    def attempt(self, retries: int = 0) -> AbstractContextManager[None]:
+        """Return a context manager for the calls of the handler that follow this many retries of their events.
+
+        The listener's task enters a single one for all first attempts, which is cheaper than one for each event.
+        """
+        return _attempting(_Attempt(self, is_last=retries >= self._max_retries))
+
+    def attempt_of_dead_letter(self, retries: int, *, has_failed: bool) -> AbstractContextManager[None]:
+        """Like `attempt`. An entry that has failed is retried for ever, unlike one that has only waited for its key."""
+        return _attempting(_Attempt(self, is_last=not has_failed and retries >= self._max_retries))
 
     def are_left(self, name: str) -> bool:
         return name not in self._exhausted and len(self._exhausted) < _MAX_NAMES

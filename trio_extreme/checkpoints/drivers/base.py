@@ -170,7 +170,8 @@ class Connection(ABC):
     def start(self, function: Callable[[], T]) -> Job[T]:
         if self._is_abandoned:
             raise DatabaseUnavailable(f"{self.database.title} is unavailable: {self.end_reason}")
-        self.job = job = Job(function, self._start)
+        job = Job(function, self._start)
+        self.job = job
         return job
 
     async def wait_for(self, job: Job[T]) -> T:

@@ -54,7 +54,8 @@ async def until_loop_runs() -> None:
     if loop is None:
         await trio.lowlevel.checkpoint_if_cancelled()
         return
-    ran, token = trio.Event(), trio.lowlevel.current_trio_token()
+    ran = trio.Event()
+    token = trio.lowlevel.current_trio_token()
 
     def answer() -> None:
         with suppress(trio.RunFinishedError):

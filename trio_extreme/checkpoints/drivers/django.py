@@ -121,7 +121,8 @@ class Connection(FrameworkConnection):
 
     async def close_db(self) -> Hook | None:
         # Otherwise the commit would run them, and their errors would look like the database's.
-        functions, self._wrapper.run_on_commit = self._wrapper.run_on_commit, []
+        functions = self._wrapper.run_on_commit
+        self._wrapper.run_on_commit = []
         return partial(self._run_on_commit, functions) if functions else None
 
     async def _run_on_commit(self, entries: list[object], tolerated: Tolerated) -> list[Exception]:
@@ -176,7 +177,9 @@ class Connection(FrameworkConnection):
             self._others.close_taken()
 
     def _leave(self, error: Exception | None) -> None:
-        atomic, self._atomic, self._report = self._atomic, None, None
+        atomic = self._atomic
+        self._atomic = None
+        self._report = None
         if atomic is not None:
             with in_place(self._wrapper):
                 atomic.__exit__(None if error is None else type(error), error, None)

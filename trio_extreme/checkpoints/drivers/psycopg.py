@@ -77,7 +77,8 @@ class Database(base.Database):
         try:
             job = Job(get_dsn)
             await job.done.wait()
-            dsn, caller = job.result(), find_caller()
+            dsn = job.result()
+            caller = find_caller()
             if isawaitable(dsn):
                 dsn = await (dsn if caller is None or caller.loop is None else caller.visit(lambda: dsn))
         except Exception as error:  # noqa: BLE001 - the source of passwords may come back too
@@ -211,7 +212,8 @@ class Connection(base.Connection):
             self.driver.cancel_safe(timeout=2 * CANCEL_TIME)
 
     def _end_block(self, error: Exception | None) -> None:
-        block, self._block = self._block, None
+        block = self._block
+        self._block = None
         if block is not None:
             block.__exit__(None if error is None else type(error), error, None)
 
@@ -220,7 +222,7 @@ class Connection(base.Connection):
     def steps_to_begin(self) -> Steps:
         block: Any = psycopg.Transaction(self.driver)
         with self._beginning(block):
-            yield from block._enter_gen()  # noqa: SLF001 - as above
+            yield from block._enter_gen()
 
     def steps_to_change(self, sql: str, *parameters: object) -> Generator[int, int, int]:
         """Run a statement as `execute` does, and return how many rows it has changed."""
@@ -236,12 +238,12 @@ class Connection(base.Connection):
     def steps_to_commit(self) -> Steps:
         block: Any = self._block
         # If psycopg lacks this, the block remains for `roll_back`.
-        steps = block._exit_gen(None, None, None)  # noqa: SLF001 - as above
+        steps = block._exit_gen(None, None, None)
         self._block = None
         yield from steps
 
 
 def steps_of(cursor: Any, sql: Any, parameters: Any) -> Steps:
     """Return the generator that both of psycopg's own cursors drive. It is private, so each store tests it."""
-    steps: Steps = cursor._execute_gen(sql, parameters)  # noqa: SLF001 - as above
+    steps: Steps = cursor._execute_gen(sql, parameters)
     return steps

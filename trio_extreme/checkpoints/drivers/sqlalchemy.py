@@ -259,7 +259,10 @@ class Connection(FrameworkConnection):
         return Result([], result.rowcount) if rows is None else Result(rows, len(rows))
 
     def _close_session(self, close: Callable[[HandlerSession], None]) -> None:
-        session, self._session, self._report, self._connection.is_lent = self._session, None, None, False
+        session = self._session
+        self._session = None
+        self._report = None
+        self._connection.is_lent = False
         if session is not None:
             close(session)
             self._restore_options()

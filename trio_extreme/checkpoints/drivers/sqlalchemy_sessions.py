@@ -58,7 +58,8 @@ class Sessions:
         if self.isolation_level is not None:
             joining["execution_options"] = self.execution_options
         if not is_maker:
-            source, joining["expire_on_commit"] = orm.Session, False
+            source = orm.Session
+            joining["expire_on_commit"] = False
             if self.engine is not sync_engine:
                 from sqlalchemy.ext.asyncio import AsyncSession  # noqa: PLC0415 - it needs greenlet
 
@@ -74,7 +75,8 @@ class HandlerSession:
         self.db = sessions.open(bind=bind)
         self._session: Any = getattr(self.db, "sync_session", self.db)
         session = self._session
-        self._hooks = session.dispatch.after_commit = _PostponedHooks(session)
+        self._hooks = _PostponedHooks(session)
+        session.dispatch.after_commit = self._hooks
         if type(session).get_bind is not orm.Session.get_bind or sessions.has_binds:
             session.get_bind = partial(_bind_in_transaction, session.get_bind, connection)
         self._connection = connection
@@ -103,7 +105,8 @@ class HandlerSession:
         if self._kept_at is None:
             for name in _NOTICE_TRANSACTION:
                 setattr(session, name, partial(self._call_as_new, getattr(session, name)))
-            self._when_new, self._hooks_when_kept = self._options(), hooks
+            self._when_new = self._options()
+            self._hooks_when_kept = hooks
         self._kept_at = self._connection.statements
         return True
 
@@ -125,7 +128,8 @@ class HandlerSession:
     @property
     def is_idle(self) -> bool:
         """Whether `commit` has nothing to send, and no hook to call."""
-        session, hooks = self._session, self._session.dispatch
+        session = self._session
+        hooks = self._session.dispatch
         has_hooks = hooks.before_commit or hooks.after_transaction_end or hooks.after_transaction_create
         return not (has_hooks or session.identity_map or session.new or session.in_nested_transaction())
 

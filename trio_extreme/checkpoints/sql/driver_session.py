@@ -107,7 +107,8 @@ class DriverSession(Session):
         return Cause.OUTAGE if self.is_lost and cause is not Cause.SHARED_SESSION else cause
 
     def _explain(self, error: Exception) -> CheckpointError:
-        cause, database = self._classify(error), self.connection.database
+        cause = self._classify(error)
+        database = self.connection.database
         if cause is Cause.SHARED_SESSION:
             return database.wrong_pool()
         if cause.is_transient:
@@ -123,7 +124,8 @@ class DriverSession(Session):
             self._load()
 
     def _select_own(self) -> str | None:
-        text, memory = super()._select_own(), self._memory
+        text = super()._select_own()
+        memory = self._memory
         if text is not None and not memory.has_row and self.statements is MYSQL:
             memory.has_row = True
             self._check_spelling()

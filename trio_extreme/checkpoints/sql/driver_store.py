@@ -64,8 +64,12 @@ class DriverStore(SqlCheckpoints[Db]):
         if schema is not None and not self._database.is_postgres:
             refuse("schema", "None, unless the database is PostgreSQL", schema)
         super().__init__()
-        self._address, self._schema, self._timeout, self._pool_size = address, schema, timeout, pool_size
-        self._dialect, self._shares_connection = self._database.dialect, self._database.shares_connection
+        self._address = address
+        self._schema = schema
+        self._timeout = timeout
+        self._pool_size = pool_size
+        self._dialect = self._database.dialect
+        self._shares_connection = self._database.shares_connection
         self._memories: dict[str, Memory] = {}
 
     @abstractmethod
@@ -122,15 +126,15 @@ class DriverStore(SqlCheckpoints[Db]):
 
 def lock_timeout_of(store: object) -> float | None:
     """Return the `timeout` of a store that has PostgreSQL's locks, or None for any other."""
-    return store._timeout if isinstance(store, DriverStore) and store._database.is_postgres else None  # noqa: SLF001
+    return store._timeout if isinstance(store, DriverStore) and store._database.is_postgres else None
 
 
 def storage_of(store: object) -> object:
     """Return a value that is equal for two stores that are known to keep the same checkpoints."""
     if isinstance(store, DriverStore):
-        return store._address, store._schema  # noqa: SLF001 - no part of the interface
+        return store._address, store._schema
     return getattr(store, "_identity", id(store))
 
 
 def pool_of(store: DriverStore[Any]) -> AbstractContextManager[Pool]:
-    return using_pool(store, store._database, store._pool_size)  # noqa: SLF001 - no part of the interface
+    return using_pool(store, store._database, store._pool_size)

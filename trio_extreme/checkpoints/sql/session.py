@@ -130,7 +130,7 @@ Db = TypeVar("Db", bound=Access)
 def session_in(db: object) -> Session:
     """Return the session of a transaction's block."""
     assert isinstance(db, Access)
-    return db._open_session()  # noqa: SLF001 - no part of the interface
+    return db._open_session()
 
 
 class Session(ABC):
@@ -198,15 +198,17 @@ class Session(ABC):
 
     def open_transaction(self, move: Move | None) -> AbstractAsyncContextManager[Any]:
         """Open a transaction, whose value is the handler's `db`."""
-        return self.transaction(self._store._transaction_class(self), move)  # noqa: SLF001 - the store's own session
+        return self.transaction(self._store._transaction_class(self), move)
 
     @asynccontextmanager
     async def transaction(self, db: Db, move: Move | None) -> AsyncIterator[Db]:
         if self._state is not State.NONE:
             raise trio.BusyResourceError(f"checkpoint {self.name!r} of {self._store} is in a transaction already")
-        self._state, self._move, self._failure = State.ENTERED, move, None
+        self._state = State.ENTERED
+        self._move = move
+        self._failure = None
         try:
-            if not db._begins_late:  # noqa: SLF001 - no part of the interface
+            if not db._begins_late:
                 await self.run_own(self._begin_once)
             yield db
             db.end()
@@ -223,8 +225,8 @@ class Session(ABC):
             is_committed = self._state is State.COMMITTED
             if self._state is not State.BEGUN:
                 self._state = State.NONE
-            if is_committed and db._after_commit is not None:  # noqa: SLF001 - as above
-                await db._after_commit()  # noqa: ASYNC102, SLF001 - it is shielded
+            if is_committed and db._after_commit is not None:
+                await db._after_commit()  # noqa: ASYNC102 - it is shielded
         if self._failure is not None:
             raise self._failure
 

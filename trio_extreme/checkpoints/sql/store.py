@@ -80,7 +80,7 @@ class SqlCheckpoints(TransactionalCheckpoints[Db]):
 
     async def replace(self, db: Db, name: str, checkpoint: str) -> str | None:
         """Write `checkpoint` in the transaction `db`. Return the previously stored checkpoint, or None."""
-        return await db._open_session().replace(name, checkpoint)  # noqa: SLF001 - no part of the interface
+        return await db._open_session().replace(name, checkpoint)
 
     def transaction(self, name: str, old: str | None, new: str) -> AbstractAsyncContextManager[Db]:
         """Open a transaction that changes the checkpoint from `old` to `new`.
@@ -105,15 +105,16 @@ class SqlCheckpoints(TransactionalCheckpoints[Db]):
 
 
 def can_keep_dead_letters(store: object) -> TypeGuard[SqlCheckpoints[Any]]:
-    return isinstance(store, SqlCheckpoints) and store._dialect in ("postgresql", "sqlite")  # noqa: SLF001
+    return isinstance(store, SqlCheckpoints) and store._dialect in ("postgresql", "sqlite")
 
 
 def open_session(store: SqlCheckpoints[Any], name: str) -> AbstractAsyncContextManager[Session]:
     """Return a context manager for a new connection to the database, without any lock."""
-    return store._open(name)  # noqa: SLF001 - no part of the interface
+    return store._open(name)
 
 
 def own_session(store: SqlCheckpoints[Any], name: str) -> Session | None:
     """Return the session with which the current task holds a name, or stands by for it."""
-    task, sessions = trio.lowlevel.current_task(), [*store._holders.values(), *store._standbys]  # noqa: SLF001
+    task = trio.lowlevel.current_task()
+    sessions = [*store._holders.values(), *store._standbys]
     return next((each for each in sessions if each.name == name and each.opener is task), None)

@@ -32,8 +32,11 @@ LOOKING = "its store to look at the dead-letter queue"
 MAX_ENTRIES = 10_000
 """A listener with this many entries, in all partitions together, adds no more."""
 
-_POLL_INTERVAL, _AFTER_CHANGE = 2.0, 0.25
-"""Seconds between two polls, and until the poll that follows a change by this replica."""
+_POLL_INTERVAL = 2.0
+"""Seconds between two polls of the table."""
+
+_AFTER_CHANGE = 0.25
+"""Seconds until the next poll, after this replica has changed the table."""
 
 _OTHER_REMEDIES = "; or else discard them, or call rebuild(), on a listener that is not started"
 
@@ -76,6 +79,10 @@ class Monitor:
     @property
     def is_full(self) -> bool:
         return (self.entries or 0) >= MAX_ENTRIES
+
+    def begin_run(self) -> None:
+        """Forget the totals, so that the new run may create the table."""
+        self.summary = None
 
     async def prepare(self, session: Session) -> None:
         """Create the table, unless this run has used one before: that would hide the loss of its entries."""
@@ -137,7 +144,8 @@ class Monitor:
             for observer in self.observers:
                 observer(heads)
         if not summary.entries:
-            self._not_empty = self._full = None
+            self._not_empty = None
+            self._full = None
         elif self._not_empty is None:
             self._not_empty = Reminder()
         elif self._not_empty.take():
@@ -173,9 +181,11 @@ class Monitor:
             logger.error("%s", error)
 
     async def _read_summary(self, table: DeadLetterTable) -> Summary:
-        self.summary = summary = await table.summary()
+        summary = await table.summary()
+        self.summary = summary
         self.reads += 1
         return summary
 
     def _note(self, estimate: Summary) -> None:
-        self.summary, self.poll_at = estimate, min(self.poll_at, trio.current_time() + _AFTER_CHANGE)
+        self.summary = estimate
+        self.poll_at = min(self.poll_at, trio.current_time() + _AFTER_CHANGE)

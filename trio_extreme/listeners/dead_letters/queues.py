@@ -10,11 +10,12 @@ it has deleted the very row whose event it has read.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from math import inf
 from time import time
-from typing import Any
+from typing import Any, NamedTuple
 
 import trio
 
@@ -23,21 +24,27 @@ from trio_extreme.checkpoints.sql.session import Session, session_in
 from trio_extreme.errors import CheckpointError, TrioExtremeError
 from trio_extreme.listeners.dead_letters.monitor import LOOKING, Monitor, QueueFull
 from trio_extreme.listeners.dead_letters.reading import read_again
-from trio_extreme.listeners.delivery import CheckpointedHandler, Delivery
-from trio_extreme.listeners.handlers import STOP, InTurn, UnusableHandler, call_handler
+from trio_extreme.listeners.handlers import STOP, UnusableHandler, call_handler
 from trio_extreme.listeners.partitions.layouts import hash_of
 from trio_extreme.listeners.progress import is_before
+from trio_extreme.listeners.run import CheckpointedRun
 from trio_extreme.listeners.source import Source
 from trio_extreme.listeners.transactions import TransactionalProgress
-from trio_extreme.listeners.undeclared import is_of_undeclared_type
+from trio_extreme.listeners.undeclared import DecodeRetries, is_of_undeclared_type
 from trio_extreme.model.backoff import backoff
 from trio_extreme.model.events import Event
 from trio_extreme.operations.base import UNAVAILABLE
 
 logger = logging.getLogger("trio_extreme.listeners")
 
-_FIRST_DELAY, _LONGEST_DELAY = 1.0, 300.0
-"""Seconds between the retries of one key."""
+_Handle = Callable[..., Awaitable[object]]
+_Deliver = Callable[[Sequence[Event]], Awaitable[None]]
+
+_FIRST_DELAY = 1.0
+"""Seconds until the first retry of a key. The delay doubles with each failure."""
+
+_LONGEST_DELAY = 300.0
+"""The most seconds between two retries of a key."""
 
 _ROUND = 0.25
 """Seconds after which no further key is retried, so that new events are handled in between."""
@@ -45,8 +52,11 @@ _ROUND = 0.25
 _LONGEST_BREAK = 1.0
 """New events get as much time as the last round has taken, up to this many seconds."""
 
-_FULL_INTERVAL, _LONGEST_FULL_DELAY = 0.25, 30.0
-"""Seconds between two looks at a full queue, and at most between two attempts at the event that does not fit."""
+_FULL_INTERVAL = 0.25
+"""Seconds between two checks of whether a full queue has room again."""
+
+_LONGEST_FULL_DELAY = 30.0
+"""The most seconds between two attempts at an event that does not fit into the queue. Its handler may succeed now."""
 
 
 class _HeadChanged(CheckpointError):
@@ -64,60 +74,81 @@ class _Schedule:
 
     def postpone(self, head: Row) -> None:
         self.due = trio.current_time() + next(backoff(_FIRST_DELAY, _LONGEST_DELAY, skip=self.failures))
-        self.failures, self.tried = self.failures + 1, (head.checkpoint, head.requests)
+        self.failures = self.failures + 1
+        self.tried = (head.checkpoint, head.requests)
+
+
+class KeyRange(NamedTuple):
+    """The keys that one `KeyQueues` is responsible for, and the connection on which it looks at their entries."""
+
+    key_of: Callable[[Event], object]
+    get_session: Callable[[], Session]
+    partition: int = 0
+    partitions: int = 1
 
 
 class KeyQueues:
-    """Adds and retries the entries of the keys that `key` puts into one partition."""
-
-    _session: Session
-    _full: QueueFull
-    _handler: CheckpointedHandler
-    _handle: Callable[..., Awaitable[object]]
+    """Adds and retries the entries of one range of keys. `handle` gets the events that are retried."""
 
     def __init__(
-        self, monitor: Monitor, source: Source, progress: TransactionalProgress, key: Callable[[Event], object]
+        self,
+        run: CheckpointedRun[TransactionalProgress],
+        monitor: Monitor,
+        source: Source,
+        keys: KeyRange,
+        *,
+        handle: _Handle,
+        takes_lists: bool,
+        decode_retries: DecodeRetries,
     ) -> None:
-        #: When `work` has a key to retry.
+        #: The time at which `work` has a key to retry.
         self.due = inf
-        self._monitor, self._source, self._progress, self._key = monitor, source, progress, key
+        self._run = run
+        self._progress = run.progress
+        self._monitor = monitor
+        self._source = source
+        self._keys = keys
+        self._handle = handle
+        self._takes_lists = takes_lists
+        self._decode_retries = decode_retries
         self._blocked: dict[int, _Schedule] = {}
-        self._takes_lists = False
+        # The event whose entry is being added or retried.
+        self._unfinished: Event | None = None
 
-    def guard(self, handle: Callable[..., Awaitable[object]], *, takes_lists: bool) -> Callable[..., Awaitable[object]]:
-        """Return a handler that adds the events of blocked keys to their queues, and passes the others on."""
-        self._handle, self._takes_lists = handle, takes_lists
+    def count_unfinished(self) -> int:
+        return 0 if self._unfinished is None else 1
 
-        def handle_or_add(given: Any, db: object) -> Awaitable[object]:
-            return self._divide(given, db) if self._blocked else handle(given, db)
-
-        return handle_or_add
-
-    def attach(self, handler: CheckpointedHandler) -> None:
-        """Take the events that this handler gives up on, and report errors to it."""
-        self._handler, handler.add_dead_letter = handler, self._add_failed
+    @contextmanager
+    def _working_on(self, event: Event, what: str) -> Iterator[None]:
+        self._unfinished = event
+        try:
+            with self._run.waits.of(what, event):
+                yield
+        finally:
+            self._unfinished = None
 
     # --- the blocked keys
 
-    async def load(self, session: Session, partition: int = 0, partitions: int = 1) -> None:
-        """Find the blocked keys, after the checkpoint was loaded. Those that are new here are retried at once."""
-        self._session, checkpoint = session, self._progress.checkpoint
-        rows = await DeadLetterTable(session).rows(partition, partitions)
+    async def load(self) -> None:
+        """Find the blocked keys, after the checkpoint was loaded. Keys that were not known are retried at once."""
+        checkpoint = self._progress.checkpoint
+        rows = await DeadLetterTable(self._keys.get_session()).rows(self._keys.partition, self._keys.partitions)
         if ahead := [row for row in rows if is_before(checkpoint, row.checkpoint)]:
             await self._remove_ahead(ahead)
         keys = (row.key for row in rows[: len(rows) - len(ahead)] if not row.is_gone)
-        # A retry that times out causes a reload, and must not come first again.
+        # Known keys keep their schedules, because a retry that times out causes a reload and must not come first again.
         self._blocked = {key: self._blocked.get(key) or _Schedule() for key in keys}
         self.due = self._earliest()
         self._monitor.observers.add(self._note_heads)
 
     def release(self) -> None:
         """Forget the keys, because another replica owns them."""
-        self._blocked, self.due = {}, inf
+        self.note_cleared()
         self._monitor.observers.discard(self._note_heads)
 
     def note_cleared(self) -> None:
-        self._blocked, self.due = {}, inf
+        self._blocked = {}
+        self.due = inf
 
     async def _remove_ahead(self, rows: list[Row]) -> None:
         """Remove the entries of events that will come again, because the checkpoint was deleted or moved back."""
@@ -141,62 +172,65 @@ class KeyQueues:
             if head is None or (head.checkpoint, head.requests) != schedule.tried:
                 schedule.due = -inf
                 self.due = min(self.due, trio.current_time())
-                self._progress.waiting.cancel()
+                self._run.wakeup.set()
 
     def _earliest(self) -> float:
         return min((schedule.due for schedule in self._blocked.values()), default=inf)
 
     # --- new events
 
-    async def deliver(self, delivery: Delivery, events: Sequence[Event]) -> None:
-        """Deliver events. While the queue is full, retry its entries, and now and then the event that does not fit."""
-        progress, stop_signal = self._progress, self._handler.stop_signal
-        fits = await self._try_deliver(delivery, events)
-        while not fits and not stop_signal.is_set:
-            checkpoint, delays = progress.checkpoint, backoff(_FIRST_DELAY, _LONGEST_FULL_DELAY)
+    async def deliver(self, deliver: _Deliver, events: Sequence[Event]) -> None:
+        """Pass events to `deliver`. While the queue is full, retry its entries and the event that does not fit."""
+        progress = self._progress
+        stop_signal = self._run.stop_signal
+        full = await self._try_deliver(deliver, events)
+        while full is not None and not stop_signal.is_set:
+            checkpoint = progress.checkpoint
+            delays = backoff(_FIRST_DELAY, _LONGEST_FULL_DELAY)
             events = [event for event in events if is_before(checkpoint, event.checkpoint)]
             with progress.waits.of("room in its dead-letter queue, at {}", events[0]):
-                while not fits and not stop_signal.is_set and progress.checkpoint == checkpoint:
-                    await self._wait_for_room(trio.current_time() + next(delays))
-                    fits = await self._try_deliver(delivery, events)
+                while full is not None and not stop_signal.is_set and progress.checkpoint == checkpoint:
+                    await self._wait_for_room(full, trio.current_time() + next(delays))
+                    full = await self._try_deliver(deliver, events)
 
-    async def _try_deliver(self, delivery: Delivery, events: Sequence[Event]) -> bool:
+    async def _try_deliver(self, deliver: _Deliver, events: Sequence[Event]) -> QueueFull | None:
         try:
-            await delivery.deliver(events)
+            await deliver(events)
         except QueueFull as error:
-            self._handler.last_error = self._full = error
+            self._run.note_error(error)
             self._monitor.report_full(error)
-            return False
-        return True
+            return error
+        return None
 
-    async def _wait_for_room(self, deadline: float) -> None:
-        handler = self._handler
-        while self._monitor.is_full and trio.current_time() < deadline and not handler.stop_signal.is_set:
-            await handler.stop_signal.sleep(_FULL_INTERVAL)
+    async def _wait_for_room(self, full: QueueFull, deadline: float) -> None:
+        stop_signal = self._run.stop_signal
+        while self._monitor.is_full and trio.current_time() < deadline and not stop_signal.is_set:
+            await stop_signal.sleep(_FULL_INTERVAL)
             await self.work()
-            # It matters more than the errors of the retries.
-            handler.last_error = self._full
+            # The status must show the full queue, and not the error of a retry.
+            self._run.note_error(full)
 
-    async def _divide(self, given: Any, db: object) -> object:
-        events, rows, free = given if self._takes_lists else [given], [], []
-        for index, event in enumerate(events):
-            if (key := hash_of(self._key(event))) in self._blocked:
+    def handle_or_add(self, handle: _Handle, given: Any, db: object) -> Awaitable[object]:
+        """Add the events of blocked keys to their queues, and pass the other events to `handle`."""
+        return self._divide(handle, given, db) if self._blocked else handle(given, db)
+
+    async def _divide(self, handle: _Handle, given: Any, db: object) -> object:
+        rows = []
+        free = []
+        for event in given if self._takes_lists else [given]:
+            if (key := hash_of(self._keys.key_of(event))) in self._blocked:
                 rows.append(self._row_of(event, key))
             else:
-                free.append(index)
+                free.append(event)
         if not rows:
-            return await call_handler(self._handle, given, db)
+            return await call_handler(handle, given, db)
         await self._monitor.add(session_in(db), rows)
-        try:
-            return await call_handler(self._handle, [events[index] for index in free], db) if free else None
-        finally:
-            if free and isinstance(self._handle, InTurn) and self._handle.index is not None:
-                # The delivery looks for the failed event in its own list.
-                self._handle.index = free[self._handle.index]
+        return await call_handler(handle, free, db) if free else None
 
-    async def _add_failed(self, event: Event, error: Exception) -> None:
-        row = self._row_of(event, hash_of(self._key(event)))._replace(error=type(error).__name__)
-        with self._progress.waits.of("its store to add {} to the dead-letter queue", event):
+    async def add_failed(self, event: Event, error: Exception) -> None:
+        """Commit an entry for an event whose handler has failed, together with the event's checkpoint."""
+        row = self._row_of(event, hash_of(self._keys.key_of(event)))._replace(error=type(error).__name__)
+        with self._working_on(event, "its store to add {} to the dead-letter queue"):
             await self._progress.handle(lambda _, db: self._monitor.add(session_in(db), [row]), event)
         schedule = self._blocked.setdefault(row.key, _Schedule())
         schedule.postpone(row)
@@ -212,13 +246,13 @@ class KeyQueues:
     async def work(self) -> None:
         """Poll the table and retry keys, as far as either is due. Call it between two transactions."""
         with self._progress.waits.of(LOOKING):
-            await self._monitor.poll(self._session)
+            await self._monitor.poll(self._keys.get_session())
         began = trio.current_time()
         if began < self.due:
             return
         has_server = self._source.conn.is_connected
         for _, key in sorted((each.due, key) for key, each in self._blocked.items() if each.due <= began):
-            if not has_server or self._handler.stop_signal.is_set or trio.current_time() > began + _ROUND:
+            if not has_server or self._run.stop_signal.is_set or trio.current_time() > began + _ROUND:
                 break
             has_server = await self._drain(key)
         now = trio.current_time()
@@ -226,11 +260,13 @@ class KeyQueues:
 
     async def _drain(self, key: int) -> bool:
         """Retry the entries of a key until one fails. Return False if the server did not answer."""
-        schedule, handler, waits = self._blocked[key], self._handler, self._progress.waits
+        schedule = self._blocked[key]
+        stop_signal = self._run.stop_signal
+        waits = self._run.waits
         missing: set[str] = set()
-        while not handler.stop_signal.is_set:
+        while not stop_signal.is_set:
             with waits.of(LOOKING):
-                head = await DeadLetterTable(self._session).head(key)
+                head = await DeadLetterTable(self._keys.get_session()).head(key)
             if head is None:
                 del self._blocked[key]
                 break
@@ -238,30 +274,35 @@ class KeyQueues:
             # First, because a timeout of the database ends this call.
             schedule.postpone(head)
             try:
-                with handler.stop_signal.waiting() as scope, waits.of("the server to send a dead letter's event"):
+                with stop_signal.waiting() as scope, waits.of("the server to send a dead letter's event"):
                     event = await read_again(self._source, head, missing)
             except UNAVAILABLE:
                 schedule.due, schedule.failures = before
                 return False
             except TrioExtremeError as error:
+                self._run.note_error(error)
                 failure: Exception | None = error
             else:
                 if scope.cancelled_caught:
                     schedule.due, schedule.failures = before
                     break
-                with handler.attempt_of_dead_letter(schedule.failures - 1, has_failed=head.error is not None):
+                with self._decode_retries.attempt_of_dead_letter(
+                    schedule.failures - 1, has_failed=head.error is not None
+                ):
                     failure = await (self._mark_gone(head) if event is None else self._retry(head, event))
             if failure is not None:
                 await self._note_failure(head, failure)
                 break
-            schedule.due, schedule.failures = -inf, 0
+            schedule.due = -inf
+            schedule.failures = 0
         return True
 
     async def _retry(self, head: Row, event: Event) -> Exception | None:
         """Handle the event of a head, and return the handler's error if it fails."""
-        progress, reads_before = self._progress, self._monitor.reads
+        progress = self._progress
+        reads_before = self._monitor.reads
         try:
-            with progress.waits.of(progress.handling, event):
+            with self._working_on(event, progress.handling):
                 outcome = await progress.handle_again(
                     lambda given, db: self._remove_and_handle(head, given, db), [event] if self._takes_lists else event
                 )
@@ -270,10 +311,10 @@ class KeyQueues:
         except (CheckpointError, UnusableHandler):
             raise
         except Exception as error:  # noqa: BLE001 - the entry stays
-            self._handler.errors += 1
+            self._run.note_failed_call(error)
             return error
         if outcome is STOP:
-            self._handler.stop()
+            self._run.stop_signal.set_final()
         else:
             self._monitor.note_removed(reads_before)
             if head.error is not None:
@@ -291,7 +332,6 @@ class KeyQueues:
         logger.error(msg, self._progress.waits.who, head.stream, head.number)
 
     async def _note_failure(self, head: Row, error: Exception) -> None:
-        self._handler.last_error = error
         if (name := type(error).__name__) != head.error and not is_of_undeclared_type(error):
             await self._update(head._replace(error=name))
             msg = "%s keeps its dead letter %s/%d, whose retry raised %s"

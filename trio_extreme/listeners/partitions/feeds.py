@@ -47,7 +47,9 @@ class _Part(NamedTuple):
 class Queue:
     """The events that wait for one partition."""
 
-    def __init__(self, number: int, received: Any) -> None:
+    def __init__(self, number: int, received: Any, on_feed_change: Callable[[], None]) -> None:
+        #: Called when the queue joins or leaves a feed, and when its feed catches up or falls behind.
+        self.on_feed_change = on_feed_change
         self.number = number
         self.received = received
         self.feed: Feed | None = None
@@ -58,7 +60,8 @@ class Queue:
         #: The partition's task waits here.
         self.arrival = trio.lowlevel.ParkingLot()
         self._parts: deque[_Part] = deque()
-        self._length = self._size = 0
+        self._length = 0
+        self._size = 0
 
     @property
     def is_starving(self) -> bool:
@@ -110,17 +113,25 @@ class Feed:
         self.room = trio.lowlevel.ParkingLot()
 
     def add(self, queue: Queue) -> None:
-        self.queues[queue.number], queue.feed = queue, self
+        self.queues[queue.number] = queue
+        queue.feed = self
+        queue.on_feed_change()
         self.room.unpark()
 
     def remove(self, queue: Queue) -> None:
         del self.queues[queue.number]
         queue.feed = None
+        queue.on_feed_change()
         if queue.count:
             queue.arrival.unpark()
         self.room.unpark()
         if not self.queues:
             self.scope.cancel()
+
+    def set_live_since(self, position: Any) -> None:
+        self.live_since = position
+        for queue in self.queues.values():
+            queue.on_feed_change()
 
     def wake_gatherers(self) -> None:
         """Wake the tasks that have events, and wait for more to fill a batch."""
@@ -183,8 +194,8 @@ class Feeds:
         return checkpoint
 
     @contextmanager
-    def open_queue(self, number: int, after: Any) -> Iterator[Queue]:
-        queue = Queue(number, after)
+    def open_queue(self, number: int, after: Any, on_feed_change: Callable[[], None]) -> Iterator[Queue]:
+        queue = Queue(number, after, on_feed_change)
         self._queues.add(queue)
         try:
             yield queue
@@ -234,7 +245,8 @@ class Feeds:
     async def _read(self, feed: Feed) -> None:
         if not feed.queues:
             return
-        feed.start = feed.position = min(queue.received for queue in feed.queues.values())
+        feed.start = min(queue.received for queue in feed.queues.values())
+        feed.position = feed.start
         async with self._source.subscribe(after=feed.start) as events:
             while True:
                 await self._make_room(feed)
@@ -272,16 +284,18 @@ class Feeds:
         elif isinstance(notice, Checkpoint):
             self._advance(feed, notice.position)
         elif isinstance(notice, FellBehind | Reconnected):
-            feed.live_since = None
+            feed.set_live_since(None)
         elif isinstance(notice, CaughtUp):
-            feed.live_since = feed.position
+            feed.set_live_since(feed.position)
             feed.wake_gatherers()
         # `CaughtUp` follows a missing stream.
         if not isinstance(notice, StreamMissing):
             self._on_answer()
 
     def _distribute(self, feed: Feed, events: Sequence[Event]) -> None:
-        by_partition, partition_of, size = defaultdict[int, list[Event]](list), self._partition_of, 0
+        by_partition = defaultdict[int, list[Event]](list)
+        partition_of = self._partition_of
+        size = 0
         for event in events:
             by_partition[partition_of(event)].append(event)
             size += len(event.data) + len(event.metadata)

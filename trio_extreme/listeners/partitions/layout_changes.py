@@ -35,7 +35,8 @@ class Alignment:
             if self._has_given_up:
                 # If every event takes this long, it would never catch up.
                 self._patience *= 2
-            self._slowest, self._since = slowest, now
+            self._slowest = slowest
+            self._since = now
         self._has_given_up = now - self._since > self._patience
         return not self._has_given_up
 

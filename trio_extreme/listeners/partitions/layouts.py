@@ -25,8 +25,11 @@ from trio_extreme.model.events import LINK_TYPE, Event
 
 MAX_PARTITIONS = 256
 
-DEFAULT_KEY, FORMER_DEFAULT_KEY = "stream.2", "stream"
-"""The versions of `entity_of` and `stream_of`."""
+DEFAULT_KEY = "stream.2"
+"""The stored version of the key function `entity_of`."""
+
+FORMER_DEFAULT_KEY = "stream"
+"""The stored version of the key function `stream_of`."""
 
 KEY_VERSION = re.compile(r"[A-Za-z0-9_.-]{1,40}")
 

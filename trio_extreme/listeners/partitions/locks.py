@@ -20,7 +20,8 @@ class Locks:
         self.is_halting = False
         #: The transactions of departed replicas that the last census has found.
         self.orphans: set[tuple[int, str]] = set()
-        self._session, self._locks = session, session.locks
+        self._session = session
+        self._locks = session.locks
         self._membership = session.key_of(session.name)
         self._asked = asked
         self._key_version = key_version
@@ -61,7 +62,8 @@ class Locks:
 
     async def take_census(self, stored: Layout) -> Census:
         """Return who holds which lock, and end the transactions of replicas that are gone."""
-        by_key, transactions = defaultdict[int, set[int]](set), {}
+        by_key = defaultdict[int, set[int]](set)
+        transactions = {}
         for key, pid, transaction in await self._locks.of_holders(self._membership, self._key("connection")):
             by_key[key].add(pid)
             transactions[pid] = transaction

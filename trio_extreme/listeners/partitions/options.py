@@ -12,10 +12,7 @@ from trio_extreme.checkpoints.sql.driver_store import DriverStore, lock_timeout_
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.checkpoints.texts import filter_mark, to_text
 from trio_extreme.errors import InvalidArgument, refuse
-from trio_extreme.listeners.control import StopSignal
-from trio_extreme.listeners.dead_letters.monitor import Monitor
-from trio_extreme.listeners.dead_letters.queues import KeyQueues
-from trio_extreme.listeners.delivery import Delivery
+from trio_extreme.listeners.options import ListenerOptions
 from trio_extreme.listeners.parking import is_parked_by
 from trio_extreme.listeners.partitions.layouts import (
     DEFAULT_KEY,
@@ -27,8 +24,6 @@ from trio_extreme.listeners.partitions.layouts import (
     partition_of,
     stream_of,
 )
-from trio_extreme.listeners.source import Source
-from trio_extreme.listeners.transactions import TransactionalProgress
 from trio_extreme.model.events import LINK_TYPE, TOMBSTONE_TYPE, Event
 from trio_extreme.model.metadata import METADATA_TYPE
 from trio_extreme.model.values import ALL, Position, is_integer
@@ -40,20 +35,14 @@ _MAY_LACK_DATA = (LINK_TYPE, METADATA_TYPE, TOMBSTONE_TYPE)
 
 
 @dataclass(frozen=True, kw_only=True)
-class Options:
+class Options(ListenerOptions):
     """The arguments that all parts of a listener with partitions share."""
 
-    name: str
-    source: Source
     store: DriverStore[Any]
     partitions: int
     key: Callable[[Event], object] | None
     key_version: str
     connections: int
-    batch: int | None
-    monitor: Monitor
-    #: Returns the delivery that calls the handler for one partition.
-    make_delivery: Callable[[TransactionalProgress, StopSignal, KeyQueues | None], Delivery]
 
     @property
     def layout(self) -> Layout:
@@ -75,7 +64,7 @@ class Options:
 
     def open_session(self) -> AbstractAsyncContextManager[PostgresSession]:
         """Return a context manager for a new connection to the database, without any lock."""
-        return self.store._open(self.name)  # noqa: SLF001 - no part of the interface
+        return self.store._open(self.name)
 
     def suits(self, layout: Layout) -> bool:
         """Return whether this replica can tell the partition of an event in a layout."""

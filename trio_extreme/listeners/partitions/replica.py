@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 import trio
@@ -25,29 +24,39 @@ from trio_extreme.listeners.partitions.status import View
 from trio_extreme.listeners.partitions.worker import PartitionRow, Worker, pass_foreign_events
 from trio_extreme.listeners.resets import ResetWatch
 from trio_extreme.listeners.retry_logging import Outage, log_further_error
+from trio_extreme.listeners.run import Run
 from trio_extreme.listeners.source import ServerLoss
-from trio_extreme.listeners.stalls import Waits
-from trio_extreme.listeners.status import ListenerState
 from trio_extreme.model.values import END
 from trio_extreme.net.nursery import open_first_error_nursery
 
 logger = logging.getLogger("trio_extreme.listeners")
 
-_INTERVAL, _SETTLED_FACTOR = 0.25, 3
-"""Seconds between two steps, and how much longer that is while the replica has its share."""
+_INTERVAL = 0.25
+"""Seconds between two steps of the rebalancing."""
+
+_SETTLED_FACTOR = 3
+"""The interval is this many times as long while the replica has its share of the partitions."""
 
 _LEAVING_TIME = 2.0
 """Seconds after which a partition that is still in its transaction stays, and another is released instead."""
 
 
 class Replica:
-    """Takes, runs and releases partitions."""
+    """Takes, runs and releases partitions, during one run."""
 
-    def __init__(self, options: Options, control: Control, waits: Waits, on_progress: Callable[[], None]) -> None:
-        self.waits = waits
-        self.view = View(options, control, waits)
-        #: A handler has ended the listener, or it stops gracefully.
-        self.is_stopping = False
+    def __init__(
+        self,
+        options: Options,
+        run: Run,
+        control: Control,
+        view: View,
+        *,
+        resets: ResetWatch,
+        on_progress: Callable[[], None],
+    ) -> None:
+        self.waits = run.waits
+        self.view = view
+        self._run = run
         #: This replica halts all others, and no partition runs. Or a listener without partitions has the name.
         self.is_quiet = False
         #: Tasks wait here for a change of `is_quiet` or of the state, or for the end of a worker.
@@ -60,19 +69,20 @@ class Replica:
         self._loss = ServerLoss(options.source, options.timeout)
         self._on_progress = on_progress
         self._nursery: trio.Nursery
-        self._resets = ResetWatch(options.source, waits.who, partial(setattr, self.view, "last_error"))
+        self._resets = resets
         self._alignment = Alignment()
-        self._has_warned_of_deadlock = self._has_warned_of_key = False
+        self._has_warned_of_deadlock = False
+        self._has_warned_of_key = False
         # The wait that the last step found, for the log.
         self._obstacle: str | None = None
 
     def wake(self) -> None:
         """Take the next step at once."""
-        self._control.changed.set()
+        self._control.note_change()
 
     def stop(self) -> None:
         """Let all partitions finish their transactions, and take no others."""
-        self.is_stopping = True
+        self._run.finish()
         for worker in self.view.workers.values():
             worker.leave()
 
@@ -80,8 +90,10 @@ class Replica:
         return PartitionRow(self._options, layout, number, self.view.watch, self.pool, self._session)
 
     async def work(self, session: PostgresSession) -> None:
-        options, refusals = self._options, Outage(self.waits.who, "an extra connection, and continues with fewer")
-        self._session, self._locks = session, Locks(session, options.layout, options.key_version)
+        options = self._options
+        refusals = Outage(self.waits.who, "an extra connection, and continues with fewer")
+        self._session = session
+        self._locks = Locks(session, options.layout, options.key_version)
         with pool_of(options.store) as pool:
             async with Borrower(pool, session, options.connections, refusals.note).joined() as self.pool:
                 self.pool.marks = self._locks.marks
@@ -93,7 +105,8 @@ class Replica:
                         self._nursery.cancel_scope.cancel()
                 finally:
                     self.is_quiet = False
-                    await self._control.stop_working()  # noqa: ASYNC102 - it is shielded
+                    self._run.stop_working()
+                    await self._control.end_patch()  # noqa: ASYNC102 - it is shielded
 
     async def _take_part(self) -> None:
         self._obstacle = "its database to answer"
@@ -106,7 +119,7 @@ class Replica:
         while True:
             await self._join()
             await self._share()
-            if self.is_stopping:
+            if self._run.is_finishing:
                 return
             await self._stay_out()
 
@@ -115,10 +128,13 @@ class Replica:
             await self.view.watch.look()
             await self._options.monitor.poll(self._session)
             self._obstacle = "the replica without partitions to stop" if self.view.has_lag else None
-            self.set_state(ListenerState.WAITING, is_quiet=True)
-            self._control.report_started()
+            self._run.stand_by()
+            self.announce(is_quiet=True)
+            self._run.report_started()
             await trio.sleep(_INTERVAL)
-        self.is_quiet, self._control.is_working, self._obstacle = False, True, None
+        self._run.start_working()
+        self.is_quiet = False
+        self._obstacle = None
         self.view.feeds = None
 
     async def _stay_out(self) -> None:
@@ -126,7 +142,8 @@ class Replica:
         self._loss.report(self.waits.who, "its partitions")
         await self._locks.leave()
         self._obstacle = "the server"
-        self.set_state(ListenerState.OFFLINE)
+        self._run.go_offline()
+        self.announce()
         while not self._is_halting and not await self._options.source.ping():
             await self.view.watch.look()
             await trio.sleep(_INTERVAL)
@@ -137,19 +154,22 @@ class Replica:
 
     @property
     def _is_leaving(self) -> bool:
-        return self.is_stopping or (self._loss.has_lasted() and not self._is_halting)
+        return self._run.is_finishing or (self._loss.has_lasted() and not self._is_halting)
 
     async def _share(self) -> None:
-        digest, settled = None, None
+        digest = None
+        settled = None
         while not self._is_leaving or self.view.workers:
-            is_woken, self._control.changed = self._control.changed.is_set(), trio.Event()
+            is_woken = self._control.take_change()
             with self.waits.of("its database, or the server, to respond while it rebalances the partitions"):
                 if settled is None or is_woken or self._is_leaving:
-                    digest, settled = None, await self._step()
+                    digest = None
+                    settled = await self._step()
                 else:
                     # While nothing changes, this one short query is all that the listener costs.
                     async with needing_table(self._session):
-                        before, digest = digest, await self._session.digest(row_prefix(self._options.name))
+                        before = digest
+                        digest = await self._session.digest(row_prefix(self._options.name))
                     if digest == before:
                         self._report(*settled)
                     else:
@@ -157,11 +177,13 @@ class Replica:
                 await pass_foreign_events(self.view.workers.values(), self._session)
                 await self._options.monitor.poll(self._session)
             with trio.move_on_after(_INTERVAL if settled is None else _SETTLED_FACTOR * _INTERVAL):
-                await self._control.changed.wait()
+                await self._control.until_changed()
 
     async def _step(self) -> tuple[Layout, Census] | None:
         """Follow the plan. If nothing is left to do until the rows or the locks change, return what it has found."""
-        options, locks, view = self._options, self._locks, self.view
+        options = self._options
+        locks = self._locks
+        view = self.view
         self.is_quiet &= self._is_halting
         await locks.set_halting(is_halting=self._is_halting)
         rests = {worker: worker.progress.rest for worker in view.workers.values()}
@@ -197,30 +219,35 @@ class Replica:
 
     def _report(self, layout: Layout, census: Census) -> None:
         """Tell other tasks, and the log, where the last step has left this replica."""
-        view, locks = self.view, self._locks
+        view = self.view
+        locks = self._locks
         view.sample()
-        state = ListenerState.PAUSED if census.is_halted else ListenerState.WAITING
-        self.set_state(
-            state if self._control.intervention is None else ListenerState.PATCHING,
-            is_quiet=locks.is_halting and not (census.owned or view.workers),
-        )
+        if self._control.intervention is not None:
+            self._run.make_way()
+        elif census.is_halted:
+            self._run.pause()
+        else:
+            self._run.stand_by()
+        self.announce(is_quiet=locks.is_halting and not (census.owned or view.workers))
         self._obstacle = None
         if not self._options.suits(layout):
             self._obstacle = f"a replica with key_version={layout.key_version!r} to align the partitions"
         elif not locks.owned and not self._loss.has_lasted():
-            self._control.report_started()
+            self._run.report_started()
         if census.is_halted and view.has_lag:
             self._obstacle = "resume(), or the end of a patch, in this replica or another; events are left"
 
-    def set_state(self, state: ListenerState, *, is_quiet: bool = False) -> None:
-        self._control.state, self.is_quiet = state, is_quiet
+    def announce(self, *, is_quiet: bool = False) -> None:
+        """Wake the tasks that wait for a halt, after a transition of the run."""
+        self.is_quiet = is_quiet
         self.changed.unpark_all()
 
     # --- the layout
 
     def _enter(self, layout: Layout) -> Feeds:
         """Return the feeds for the stored layout. If it is new, the partitions of the former one end."""
-        options, view = self._options, self.view
+        options = self._options
+        view = self.view
         if view.feeds is not None and view.feeds[0] == layout:
             return view.feeds[1]
         for worker in view.workers.values():
@@ -234,7 +261,7 @@ class Replica:
             max_events=max_events,
             waits=self.waits,
             resets=self._resets,
-            on_answer=self._control.report_started,
+            on_answer=self._run.report_started,
         )
         view.feeds = layout, feeds
         return feeds
@@ -254,7 +281,7 @@ class Replica:
             self.wake()
             return True
         if not options.suits(stored.layout) and options.source.conn.is_connected:
-            if self._control.task_status is not None:
+            if not self._run.has_started:
                 raise other_key_error(options, stored.layout)
             # A replica with the stored key may be about to connect again.
             if not self._has_warned_of_key:
@@ -266,7 +293,8 @@ class Replica:
 
     async def _take(self, share: int, free: set[int]) -> bool:
         """Take free partitions up to the share. Return whether it got any."""
-        locks, before = self._locks, len(self._locks.owned)
+        locks = self._locks
+        before = len(self._locks.owned)
         for number in sorted(free - locks.owned):
             if len(locks.owned) < share:
                 await locks.try_take(number)
@@ -274,7 +302,8 @@ class Replica:
 
     async def _keep(self, share: int, layout: Layout, feeds: Feeds) -> None:
         """Run as many of the owned partitions as the share allows, and release the others."""
-        workers, now = self.view.workers, trio.current_time()
+        workers = self.view.workers
+        now = trio.current_time()
         staying = [worker for worker in workers.values() if now - worker.leaving_since > _LEAVING_TIME]
         active = [worker for worker in workers.values() if not worker.stop_signal.is_set]
         # A slow partition would keep the other replica waiting.
@@ -282,18 +311,24 @@ class Replica:
             worker.leave()
         room = share - len(workers)
         for number in sorted(self._locks.owned - workers.keys()):
-            if room <= 0 or number >= layout.partitions or self.is_stopping:
+            if room <= 0 or number >= layout.partitions or self._run.is_finishing:
                 await self._locks.release(number)
                 self.wake()
                 continue
             room -= 1
             if self._options.suits(layout):
-                workers[number] = Worker(self.row(layout, number), feeds, self._warn_of_deadlock, self._on_progress)
+                workers[number] = Worker(
+                    self.row(layout, number),
+                    feeds,
+                    self._run,
+                    on_deadlock=self._warn_of_deadlock,
+                    on_progress=self._on_progress,
+                )
                 self._nursery.start_soon(self._run_worker, workers[number])
 
     async def _run_worker(self, worker: Worker) -> None:
         try:
-            await worker.run()
+            await worker.work()
         finally:
             self.view.retire(worker)
             self.wake()

@@ -48,7 +48,8 @@ async def replace_rows(session: PostgresSession, rows: Mapping[int, str]) -> dic
 
 async def _select(session: PostgresSession, *, locks: bool = False) -> dict[int, str]:
     """Return the text of each partition whose row is not empty."""
-    name, prefix = session.name, row_prefix(session.name)
+    name = session.name
+    prefix = row_prefix(session.name)
     found = (await session.load_many(prefix, locks=locks)).items()
     numbered = (("0" if row == name else row.removeprefix(prefix), text) for row, text in found)
     return {int(number): text for number, text in numbered if text and number.isdecimal()}
@@ -63,14 +64,17 @@ class RowWatch:
         self.has_ended = False
         self._stream = stream
         self._where = where
-        self._begun = self._done = self._wanted = 0
+        self._begun = 0
+        self._done = 0
+        self._wanted = 0
         self._asked = trio.lowlevel.ParkingLot()
         self._answered = trio.lowlevel.ParkingLot()
 
     async def look(self) -> Stored | None:
         """Return the result of a load that begins after this call, or the last one if the listener has ended."""
         await trio.lowlevel.checkpoint_if_cancelled()
-        wanted = self._wanted = self._begun + 1
+        wanted = self._begun + 1
+        self._wanted = wanted
         self._asked.unpark()
         while self._done < wanted and not self.has_ended:
             await self._answered.park()
@@ -86,9 +90,13 @@ class RowWatch:
             if self.latest is not None and not has_rows:
                 # The store has to see the row itself, to miss it after a restore or a deletion.
                 await session.load()
-            has_rows, self._done = self.latest is not None, self._begun
+            has_rows = self.latest is not None
+            self._done = self._begun
             self._answered.unpark_all()
             await trio.sleep(_LOAD_DELAY)
+
+    def begin(self) -> None:
+        self.has_ended = False
 
     def end(self) -> None:
         self.has_ended = True

@@ -18,10 +18,12 @@ from trio_extreme.listeners.partitions.layouts import Stored
 from trio_extreme.listeners.partitions.options import Options
 from trio_extreme.listeners.partitions.replica import Replica
 from trio_extreme.listeners.partitions.rows import load_rows, replace_rows
+from trio_extreme.listeners.partitions.status import View
 from trio_extreme.listeners.reaching import Waiter, Waiters
+from trio_extreme.listeners.run import Run
 from trio_extreme.listeners.runner import SEARCH_DELAY, Look, Replay, Runner
 from trio_extreme.listeners.stalls import Waits
-from trio_extreme.listeners.status import Activity, ListenerState, ListenerStatus
+from trio_extreme.listeners.status import Activity, ListenerStatus
 from trio_extreme.listeners.transactions import TransactionalProgress
 from trio_extreme.model.events import Event
 from trio_extreme.model.values import Position
@@ -35,11 +37,22 @@ class PartitionedRunner(Runner):
     """Runs a listener with partitions."""
 
     def __init__(self, options: Options, control: Control) -> None:
-        super().__init__(options.source, control, options.monitor, Waits(f"listener {options.name!r}"), Waiters())
+        super().__init__(options, control, Waits(f"listener {options.name!r}"), Waiters())
         self._options = options
-        self._replica = Replica(options, control, self.waits, self.waiters.note_news)
-        self._view = self._replica.view
-        self.backlog, self._watch_lag = self._view.backlog, self._view.watch_lag
+        self.current = Run(self.waits)
+        self._view = View(options, self.current)
+        self._replica = self._new_replica()
+        self.backlog = self._view.backlog
+
+    def _new_replica(self) -> Replica:
+        return Replica(
+            self._options,
+            self.current,
+            self.control,
+            self._view,
+            resets=self._resets,
+            on_progress=self.waiters.note_news,
+        )
 
     @property
     def status(self) -> ListenerStatus:
@@ -47,7 +60,9 @@ class PartitionedRunner(Runner):
 
     def activities(self) -> dict[int, Activity]:
         return {
-            number: Activity(each.progress.checkpoint, each.oldest, each.handler.last_error, bool(each.handler.retried))
+            number: Activity(
+                each.progress.checkpoint, each.oldest, each.run.last_error, bool(each.dispatcher.handler.retried)
+            )
             for number, each in self._view.workers.items()
         }
 
@@ -58,13 +73,19 @@ class PartitionedRunner(Runner):
             await self._replica.changed.park()
 
     def count_unfinished(self) -> int:
-        return sum(worker.progress.waits.count_events() for worker in self._view.workers.values())
+        return sum(worker.dispatcher.count_unfinished() for worker in self._view.workers.values())
 
     def runs_handlers(self, task: trio.lowlevel.Task) -> bool:
         return any(worker.task is task for worker in self._view.workers.values())
 
-    def _begin(self) -> None:
-        self._view.watch.has_ended, self.control.state, self._replica.is_stopping = False, ListenerState.WAITING, False
+    def _begin(self, task_status: trio.TaskStatus[None]) -> None:
+        self.current = Run(self.waits, task_status, previous=self.current)
+        self.current.stand_by()
+        self._view.begin_run(self.current)
+        self._replica = self._new_replica()
+
+    async def _watch_lag(self) -> None:
+        await self._view.watch_lag()
 
     async def _connect_and_work(self) -> None:
         opening = self._options.open_session()
@@ -72,14 +93,14 @@ class PartitionedRunner(Runner):
             await self._replica.work(session)
 
     def _go_offline(self, error: DatabaseUnavailable) -> bool:
-        had_worked, self._view.last_error = self.control.state is not ListenerState.OFFLINE, error
-        self._replica.set_state(ListenerState.OFFLINE)
+        had_worked = not self.current.is_offline
+        self.current.go_offline(error)
+        self._replica.announce()
         return had_worked
 
     def _end(self) -> None:
         self._view.watch.end()
-        self.waiters.end()
-        self._replica.set_state(ListenerState.STOPPED)
+        self._replica.announce()
 
     # --- pause, patch and rebuild
 
@@ -95,7 +116,8 @@ class PartitionedRunner(Runner):
                 await self._view.watch.look()
 
     def _prepare_patch(self, handle: Handler) -> Replay | None:
-        options, stored = self._options, self._view.watch.latest
+        options = self._options
+        stored = self._view.watch.latest
         if stored is None:
             return None
         if not options.suits(stored.layout):
@@ -129,7 +151,7 @@ class PartitionedRunner(Runner):
 
     async def reached(self, checkpoint: int | Position) -> None:
         view = self._view
-        if view.watch.has_ended or not await self.waiters.wait(checkpoint, self._search):  # noqa: SIM102 - two steps
+        if self.current.has_ended or not await self.waiters.wait(checkpoint, self._search):  # noqa: SIM102 - two steps
             if not await view.has_reached(view.last_known, checkpoint, asks_server=False):
                 raise self._ended_before(checkpoint)
 
@@ -152,7 +174,9 @@ class PartitionedRunner(Runner):
             yield partial(self._look, load)
 
     async def _look(self, load: _Load, own: Waiter) -> None:
-        view, waiters, ticket = self._view, self.waiters, self.waiters.ticket
+        view = self._view
+        waiters = self.waiters
+        ticket = self.waiters.ticket
         if any(oldest.checkpoint <= waiters.first for each in view.workers.values() if (oldest := each.oldest)):
             # Its worker reports when that event is handled.
             return
@@ -161,7 +185,8 @@ class PartitionedRunner(Runner):
             waiters.release(lambda checkpoint: checkpoint == BEFORE_FIRST, ticket)
             return
         places = view.places(stored)
-        slowest, now = min(places), trio.current_time()
+        slowest = min(places)
+        now = trio.current_time()
         waiters.release(lambda checkpoint: checkpoint <= slowest, ticket)
         # While events flow, the feeds soon know more, and asking the server would read those events again.
         is_early = now < max(self._asked_at, own.since) + SEARCH_DELAY and view.is_busy(slowest)

@@ -6,21 +6,20 @@ all partitions. The server is asked only where that is not enough.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import datetime
 from typing import Any
 
 import trio
 
 from trio_extreme.checkpoints.texts import BEFORE_FIRST
-from trio_extreme.listeners.control import Control
-from trio_extreme.listeners.lag import HALTED, LAG_INTERVAL, Backlog, Measure, age_of
+from trio_extreme.listeners.lag import LAG_INTERVAL, Backlog, Measure, age_of
 from trio_extreme.listeners.partitions.feeds import Feeds
 from trio_extreme.listeners.partitions.layouts import Layout, Stored
 from trio_extreme.listeners.partitions.options import Options
 from trio_extreme.listeners.partitions.rows import RowWatch
 from trio_extreme.listeners.partitions.worker import Worker
-from trio_extreme.listeners.stalls import Waits
+from trio_extreme.listeners.run import Run
 from trio_extreme.listeners.status import ListenerState, ListenerStatus, PartitionStatus, Rate
 from trio_extreme.model.events import Event
 from trio_extreme.model.values import ALL
@@ -31,24 +30,23 @@ _WORST_FIRST = (ListenerState.OFFLINE, ListenerState.CATCHING_UP, ListenerState.
 class View:
     """The partitions as this replica sees them. Any thread may ask for `status`."""
 
-    def __init__(self, options: Options, control: Control, waits: Waits) -> None:
+    def __init__(self, options: Options, run: Run) -> None:
         self.watch = RowWatch(options.source.stream, options.where)
         self.workers: dict[int, Worker] = {}
         #: The feeds, and the layout that they are for.
         self.feeds: tuple[Layout, Feeds] | None = None
-        self.last_error: Exception | None = None
-        self._options = options
-        self._control = control
-        self._source = options.source
-        self._waits = waits
-        self._rate = Rate()
-        # The counts of the workers that have ended.
-        self._handled = self._errors = 0
-        # The rows of a load, and the same with what those workers have committed since.
-        self._amended: tuple[Stored | None, Stored | None] = None, None
-        # The error that each worker had at the last sample.
-        self._sampled: dict[Worker, Exception | None] = {}
         self.backlog = Backlog(options.source, self._is_held_up)
+        self._options = options
+        self._source = options.source
+        self._run = run
+        self._rate = Rate()
+        # The rows of a load, and the same rows with the later commits of the workers that have ended.
+        self._amended: tuple[Stored | None, Stored | None] = None, None
+
+    def begin_run(self, run: Run) -> None:
+        """Show a new run of the replica. The checkpoints of the previous run are shown until they are loaded again."""
+        self._run = run
+        self.watch.begin()
 
     # --- how far they have come
 
@@ -85,7 +83,8 @@ class View:
     @property
     def last_known(self) -> Stored | None:
         """The rows as they were seen last. Only a new load may decide anything while the listener runs."""
-        latest, (loaded, amended) = self.watch.latest, self._amended
+        latest = self.watch.latest
+        (loaded, amended) = self._amended
         return amended if loaded is latest else latest
 
     def _current_places(self) -> list[Any]:
@@ -99,22 +98,18 @@ class View:
     # --- the workers
 
     def sample(self) -> None:
-        self._rate.sample(self._handled + sum(worker.progress.handled for worker in self.workers.values()))
-        self.last_error = self._newest_error()
-        self._sampled = {worker: worker.handler.last_error for worker in self.workers.values()}
+        self._rate.sample(self._count_handled(self.workers.values()))
 
     def retire(self, worker: Worker) -> None:
-        """Keep the counts and the checkpoint of a worker that has ended."""
+        """Keep the count and the checkpoint of a worker that has ended."""
         self.sample()
         if (stored := self.last_known) is not None:
             self._amended = self.watch.latest, _with_checkpoint_of(worker, stored)
         del self.workers[worker.number]
-        self._handled += worker.progress.handled
-        self._errors += worker.handler.errors
+        self._run.note_handled(worker.run.handled)
 
-    def _newest_error(self) -> Exception | None:
-        errors = [(worker.handler.last_error, self._sampled.get(worker)) for worker in list(self.workers.values())]
-        return next((error for error, sampled in errors if error is not sampled), self.last_error)
+    def _count_handled(self, workers: Iterable[Worker]) -> int:
+        return self._run.handled + sum(worker.run.handled for worker in workers)
 
     # --- how much is left
 
@@ -130,30 +125,35 @@ class View:
         return count is not None and count.handled_at_end > 0
 
     def _is_held_up(self) -> bool:
-        return self._control.state in HALTED or self._stalled_since(list(self.workers.values())) is not None
+        return self._run.is_halted or self._stalled_since(list(self.workers.values())) is not None
 
     def _stalled_since(self, workers: list[Worker]) -> datetime | None:
-        stalls = [self._waits.stalled_since, *(worker.progress.waits.stalled_since for worker in workers)]
+        stalls = [self._run.waits.stalled_since, *(worker.progress.waits.stalled_since for worker in workers)]
         return min(filter(None, stalls), default=None)
 
     async def watch_lag(self) -> None:
         """Ask the server each second for the events after the slowest partition, unless all keep up."""
-        received = before = None
+        received = None
+        before = None
         while True:
             await trio.sleep(LAG_INTERVAL)
-            place, live_position = min(self._current_places(), default=None), self._live_position
+            place = min(self._current_places(), default=None)
+            live_position = self._live_position
             keeps_up = received is not None and place is not None and place >= received
             # Counting the log would slow the replica down.
             is_reading = self._source.stream == ALL and bool(self.workers) and live_position is None and place != before
             if place is None or keeps_up or is_reading:
-                self.backlog.count = None
+                self.backlog.forget()
             else:
                 # Other replicas handle events too, so the events that were handled here say nothing.
                 await self.backlog.refresh(place, 0, epoch=place, enough=1 if self.workers else self._source.page_size)
-            received, before = live_position, place
+            received = live_position
+            before = place
 
     def _measure(self, place: Any, workers: list[Worker]) -> Measure:
-        ahead, live_position, is_of_log = self.backlog.count, self._live_position, self._source.stream == ALL
+        ahead = self.backlog.count
+        live_position = self._live_position
+        is_of_log = self._source.stream == ALL
         if place is None:
             return Measure()
         if ahead is not None and ahead.first is not None and place < ahead.end:
@@ -168,23 +168,25 @@ class View:
 
     @property
     def status(self) -> ListenerStatus:
-        places, by_number = self._current_places(), dict(self.workers)
-        workers, place = list(by_number.values()), min(places, default=None)
+        places = self._current_places()
+        by_number = dict(self.workers)
+        workers = list(by_number.values())
+        place = min(places, default=None)
         lag = self._measure(place, workers)
-        states = {worker.state for worker in workers}
-        handled = self._handled + sum(worker.progress.handled for worker in workers)
+        states = {worker.run.state for worker in workers}
+        handled = self._count_handled(workers)
         return ListenerStatus(
             state=self._source.unless_offline(
-                next((state for state in _WORST_FIRST if state in states), self._control.state)
+                next((state for state in _WORST_FIRST if state in states), self._run.state)
             ),
             place=_public(place),
             end=lag.end,
             lag_events=lag.events,
             lag_seconds=lag.seconds,
-            last_error=self._newest_error(),
+            last_error=self._run.last_error,
             handled=handled,
             per_second=self._rate.per_second(handled),
-            errors=self._errors + sum(worker.handler.errors for worker in workers),
+            errors=self._run.errors,
             stalled_since=self._stalled_since(workers),
             dead_letters=self._options.monitor.entries,
             dead_letter_seconds=self._options.monitor.oldest_seconds,
@@ -195,9 +197,9 @@ class View:
 
     def _status_of(self, number: int, place: Any, worker: Worker | None) -> PartitionStatus:
         if worker is None:
-            return PartitionStatus(number, self._source.unless_offline(self._control.state), _public(place), None, None)
-        state = self._source.unless_offline(worker.state)
-        return PartitionStatus(number, state, _public(place), _lag_seconds(worker), worker.handler.last_error)
+            return PartitionStatus(number, self._source.unless_offline(self._run.state), _public(place), None, None)
+        state = self._source.unless_offline(worker.run.state)
+        return PartitionStatus(number, state, _public(place), _lag_seconds(worker), worker.run.last_error)
 
 
 def _with_checkpoint_of(worker: Worker, stored: Stored) -> Stored:
@@ -211,7 +213,7 @@ def _with_checkpoint_of(worker: Worker, stored: Stored) -> Stored:
 def _lag_seconds(worker: Worker) -> float | None:
     if (oldest := worker.oldest) is not None:
         return age_of(oldest)
-    return 0.0 if worker.state is ListenerState.LIVE else None
+    return 0.0 if worker.run.is_live else None
 
 
 def _public(checkpoint: Any) -> Any:

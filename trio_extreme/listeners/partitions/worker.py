@@ -16,16 +16,16 @@ from trio_extreme.checkpoints.sql.postgres.pool import Borrower
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.checkpoints.sql.session import Move
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
-from trio_extreme.listeners.control import StopSignal
 from trio_extreme.listeners.dead_letters.monitor import LOOKING
-from trio_extreme.listeners.dead_letters.queues import KeyQueues
+from trio_extreme.listeners.dead_letters.queues import KeyRange
+from trio_extreme.listeners.dispatch import Dispatcher
 from trio_extreme.listeners.partitions.feeds import Feeds, Queue, index_after
 from trio_extreme.listeners.partitions.layouts import Layout, Stored, row_name
 from trio_extreme.listeners.partitions.options import Options
 from trio_extreme.listeners.partitions.rows import RowWatch
 from trio_extreme.listeners.retry_logging import Outage
+from trio_extreme.listeners.run import CheckpointedRun, Run
 from trio_extreme.listeners.runner import DATABASE_DELAY
-from trio_extreme.listeners.status import ListenerState
 from trio_extreme.listeners.transactions import TransactionalProgress
 from trio_extreme.model.events import Event
 
@@ -86,22 +86,34 @@ class Worker:
     """Handles the events of one partition until its stop signal is set. Any thread may read its properties."""
 
     def __init__(
-        self, row: PartitionRow, feeds: Feeds, on_deadlock: Callable[[], None], on_progress: Callable[[], None]
+        self,
+        row: PartitionRow,
+        feeds: Feeds,
+        parent: Run,
+        *,
+        on_deadlock: Callable[[], None],
+        on_progress: Callable[[], None],
     ) -> None:
-        self.layout, self.number = row.layout, row.number
-        self.stop_signal = StopSignal()
+        options = row.options
+        self.layout = row.layout
+        self.number = row.number
         self.progress = row.new_progress()
-        options, self._queues, self._is_pinned = row.options, None, False
-        if options.monitor.has_policy:
-            self._queues = KeyQueues(options.monitor, options.source, self.progress, options.key_in(row.layout))
-        self._delivery = options.make_delivery(self.progress, self.stop_signal, self._queues)
-        self.handler = self._delivery.handler
+        self.run = CheckpointedRun(self.progress, parent=parent)
+        self.run.catch_up()
+        self.progress.begin_run(options.on_error, self.run.note_error)
+        self.stop_signal = self.run.stop_signal
+        keys = KeyRange(options.key_in(row.layout), lambda: row.main, row.number, row.layout.partitions)
+        self.dispatcher = Dispatcher(options, self.run, keys)
+        self._queues = self.dispatcher.queues
+        self._is_pinned = False
         self.task: trio.lowlevel.Task | None = None
         #: When it was asked to leave.
         self.leaving_since = inf
         self._feeds = feeds
         self._most = row.options.batch or _EVENTS_AT_ONCE
-        self._row, self._on_deadlock, self._on_progress = row, on_deadlock, on_progress
+        self._row = row
+        self._on_deadlock = on_deadlock
+        self._on_progress = on_progress
         self._working = trio.CancelScope()
         # When its row was moved last.
         self._moved_at = 0.0
@@ -110,7 +122,6 @@ class Worker:
         self._queue: Queue | None = None
         # The events that were taken from the queue last.
         self._events: Sequence[Event] = ()
-        self._is_offline = False
 
     def leave(self) -> None:
         """End after the current transaction."""
@@ -134,32 +145,34 @@ class Worker:
         queue = self._queue
         return len(self._left()) + (0 if queue is None else queue.count)
 
-    @property
-    def state(self) -> ListenerState:
-        if self._is_offline:
-            return ListenerState.OFFLINE
-        queue, oldest = self._queue, self.oldest
-        feed = None if queue is None else queue.feed
+    def _update_state(self) -> None:
+        """Make the partition live if its feed is live, and none of the stored events is left."""
+        if self.run.is_offline:
+            return
+        feed = None if self._queue is None else self._queue.feed
         live_since = None if feed is None else feed.live_since
-        is_live = live_since is not None and (oldest is None or oldest.checkpoint > live_since)
-        return ListenerState.LIVE if is_live else ListenerState.CATCHING_UP
+        oldest = self.oldest
+        if live_since is not None and (oldest is None or oldest.checkpoint > live_since):
+            self.run.go_live()
+        else:
+            self.run.catch_up()
 
     def _left(self) -> Sequence[Event]:
         events = self._events
         return events[index_after(events, self.progress.checkpoint) :]
 
-    async def run(self) -> None:
+    async def work(self) -> None:
         self.task = trio.lowlevel.current_task()
         try:
-            with self.handler.attempt():
-                await self._run()
+            with self.dispatcher.decode_retries.attempt():
+                await self._work_until_stopped()
         finally:
-            if self._queues is not None:
-                self._queues.release()
+            self.dispatcher.release_queues()
 
-    async def _run(self) -> None:
+    async def _work_until_stopped(self) -> None:
         progress = self.progress
-        outage, stored = Outage(progress.waits.who, "its database"), None
+        outage = Outage(progress.waits.who, "its database")
+        stored = None
         async with progress.waits.watched():
             while not self.stop_signal.is_set:
                 try:
@@ -172,7 +185,8 @@ class Worker:
                         self._on_deadlock()
                     else:
                         outage.note(error, is_new=progress.stored != stored)
-                    self.handler.last_error, stored, self._is_offline = error, progress.stored, True
+                    stored = progress.stored
+                    self.run.go_offline(error)
                 else:
                     return
                 await self.stop_signal.sleep(DATABASE_DELAY)
@@ -183,18 +197,20 @@ class Worker:
         await progress.load(None)
         if is_first and self.number == 0:
             progress.warn_of_other_filter()
-        self._is_offline, self._working = False, trio.CancelScope()
+        self.run.catch_up()
+        self._working = trio.CancelScope()
         try:
-            with self._feeds.open_queue(self.number, progress.checkpoint) as self._queue:
+            with self._feeds.open_queue(self.number, progress.checkpoint, self._update_state) as self._queue:
                 # Before the next query, so that the partitions which have loaded their rows together share a feed.
                 self._feeds.take(self._queue, 0)
                 await self._load_dead_letters()
                 with self._working:
-                    await self._work(self._queue)
+                    await self._handle_queue(self._queue)
                     return
             raise CheckpointMoved.of(progress.name, self._row)
         finally:
-            self._queue, self._events = None, ()
+            self._queue = None
+            self._events = ()
 
     def check_row(self, rest: tuple[int, str] | None, stored: Stored) -> None:
         """Start again if another has moved its row. `rest` is the value of `progress.rest` from before the load."""
@@ -202,7 +218,7 @@ class Worker:
             if stored.layout != self.layout or stored.texts[self.number] != rest[1]:
                 self._working.cancel()
 
-    async def _work(self, queue: Queue) -> None:
+    async def _handle_queue(self, queue: Queue) -> None:
         self._moved_at = trio.current_time()
         while not self.stop_signal.is_set:
             if self._passing is not None:
@@ -214,15 +230,13 @@ class Worker:
             if self._row.options.batch and 0 < queue.count < self._most:
                 await self._gather(queue)
             self._events = self._feeds.take(queue, self._most)
+            self._update_state()
             if self._events:
-                if self._queues is None:
-                    await self._delivery.deliver(self._events)
-                else:
-                    await self._queues.deliver(self._delivery, self._events)
+                await self.dispatcher.deliver(self._events)
                 self._moved_at = trio.current_time()
                 self._on_progress()
                 continue
-            with self.stop_signal.waiting(inf if self._queues is None else self._queues.due) as self.progress.waiting:
+            with self.run.wakeup.until(inf if self._queues is None else self._queues.due):
                 await queue.arrival.park()
         while self._passing is not None:
             await self._passing.wait()
@@ -234,7 +248,7 @@ class Worker:
         with self._pinning_row(), self.progress.waits.of(LOOKING):
             await self._row.options.monitor.check(self._row.main)
             if self._queues is not None:
-                await self._queues.load(self._row.main, self.number, self.layout.partitions)
+                await self._queues.load()
 
     @contextmanager
     def _pinning_row(self) -> Iterator[None]:
@@ -253,16 +267,14 @@ class Worker:
 
     def _next_without_event(self, idle_time: float) -> Any:
         """Return the checkpoint to which it can move because no event before it is its own, or None."""
-        queue, limit = self._queue, self._feeds.limit
+        queue = self._queue
+        limit = self._feeds.limit
         if queue is None or queue.count or self._left() or self._passing is not None or self._is_pinned:
             return None
         if self.progress.stored != self.progress.checkpoint or trio.current_time() < self._moved_at + idle_time:
             return None
         checkpoint = queue.received if limit is None else min(queue.received, limit)
         return checkpoint if checkpoint > self.progress.checkpoint else None
-
-
-# ruff: noqa: SLF001 - the function below is a part of `Worker`, for several of them at once
 
 
 async def pass_foreign_events(workers: Iterable[Worker], main: PostgresSession, idle_time: float | None = None) -> None:
@@ -283,5 +295,6 @@ async def pass_foreign_events(workers: Iterable[Worker], main: PostgresSession, 
                 worker.progress.note_stored(target)
     finally:
         for worker in targets:
-            worker._passing, worker._moved_at = None, trio.current_time()
+            worker._passing = None
+            worker._moved_at = trio.current_time()
         done.set()

@@ -1,7 +1,5 @@
 """One listener in the block of `run_listeners`: its task, its graceful stop, and its report."""
 
-# ruff: noqa: SLF001 - the listeners keep these members out of their interface
-
 from __future__ import annotations
 
 import logging
@@ -47,7 +45,8 @@ class Member:
     def __init__(self, listener: AnyListener) -> None:
         self.listener = listener
         self.name = listener._name
-        self.has_started, self.has_ended = trio.Event(), trio.Event()
+        self.has_started = trio.Event()
+        self.has_ended = trio.Event()
         self._sightings: dict[int, _Sighting] = {}
         # For each partition that is stuck, its event.
         self._stuck: dict[int, dict[str, Any]] = {}
@@ -83,7 +82,8 @@ class Member:
 
     def sample(self) -> None:
         """Find out which partitions are stuck. Call it about once a second."""
-        now, sightings = trio.current_time(), {}
+        now = trio.current_time()
+        sightings = {}
         if isinstance(self.listener, Listener) and self.listener._snapshot().state not in _NOT_WORKING:
             for number, activity in self.listener._runner.activities().items():
                 if (sighting := _sight(self._sightings.get(number), activity, now)) is not None:
@@ -97,7 +97,8 @@ class Member:
 
     def report(self) -> dict[str, Any]:
         """Return the status as JSON values, without the texts of errors. Any thread may call it."""
-        status, stuck = self.listener._snapshot(), self._stuck
+        status = self.listener._snapshot()
+        stuck = self._stuck
         return {
             "name": self.name,
             "state": status.state.value,

@@ -80,7 +80,9 @@ def _parse(status: Any) -> Iterator[PartitionView]:
         parts = report["partitions"] or [report | {"number": 0}]
         is_explained = any(part["stuck_on"] for part in parts)
         for part in parts:
-            stuck, lag, error = part["stuck_on"], part["lag_seconds"], part["last_error"]
+            stuck = part["stuck_on"]
+            lag = part["lag_seconds"]
+            error = part["last_error"]
             yield PartitionView(
                 str(report["name"]),
                 int(part["number"]),

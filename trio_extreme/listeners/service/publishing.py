@@ -1,7 +1,5 @@
 """Publishes the status of a block's listeners in their databases. No failure of this reaches a listener."""
 
-# ruff: noqa: SLF001 - the listeners keep these members out of their interface
-
 from __future__ import annotations
 
 import json
@@ -22,8 +20,11 @@ from trio_extreme.listeners.listener import Listener
 from trio_extreme.listeners.retry_logging import Outage
 from trio_extreme.listeners.service.members import Member
 
-INTERVAL, _AFTER_CHANGE = 10.0, 2.0
-"""Seconds between two writes, and at least if more than the lag has changed."""
+INTERVAL = 10.0
+"""The most seconds between two writes of the status."""
+
+_AFTER_CHANGE = 2.0
+"""The least seconds between two writes. Any change except that of the lag is written this soon."""
 
 _SAMPLE_INTERVAL = 1.0
 
@@ -56,15 +57,16 @@ def _by_store(members: Sequence[Member]) -> list[tuple[SqlCheckpoints[Any], list
     return found
 
 
-async def _sample(members: Sequence[Member], is_over: trio.Event) -> None:  # noqa: ASYNC910 - it may be over already
+async def _sample(members: Sequence[Member], is_over: trio.Event) -> None:
     while not is_over.is_set():
         for member in members:
             member.sample()
         await _sleep(_SAMPLE_INTERVAL, is_over)
 
 
-async def _publish(store: SqlCheckpoints[Any], members: Sequence[Member], is_over: trio.Event) -> None:  # noqa: ASYNC910
-    replica, outage = str(uuid4()), Outage("run_listeners()", "the database to store the status of its listeners")
+async def _publish(store: SqlCheckpoints[Any], members: Sequence[Member], is_over: trio.Event) -> None:
+    replica = str(uuid4())
+    outage = Outage("run_listeners()", "the database to store the status of its listeners")
     while not is_over.is_set():
         try:
             async with open_session(store, OBSERVER) as session:
@@ -78,14 +80,16 @@ async def _publish(store: SqlCheckpoints[Any], members: Sequence[Member], is_ove
         await _sleep(INTERVAL, is_over)
 
 
-async def _keep_current(table: StatusTable, replica: str, members: Sequence[Member], is_over: trio.Event) -> None:  # noqa: ASYNC910
-    written, due = None, -inf
+async def _keep_current(table: StatusTable, replica: str, members: Sequence[Member], is_over: trio.Event) -> None:
+    written = None
+    due = -inf
     while not is_over.is_set():
         reports = [member.report() for member in members]
         if (essence := _without_lag(reports)) != written or trio.current_time() >= due:
             status = {"host": socket.gethostname(), "pid": os.getpid(), "listeners": reports}
             await table.write(replica, json.dumps(status))
-            written, due = essence, trio.current_time() + INTERVAL
+            written = essence
+            due = trio.current_time() + INTERVAL
         await _sleep(_AFTER_CHANGE, is_over)
 
 

@@ -4,8 +4,6 @@ The work is divided into jobs, one for each listener and one for the status, whi
 each job is a task. `aio` and `blocking` give each a call of its own, so that handlers run where the user's code does.
 """
 
-# ruff: noqa: SLF001 - the listeners keep these members out of their interface, and so does `RunningListeners`
-
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -34,12 +32,13 @@ class RunningListeners:
         if isinstance(grace, bool) or not isinstance(grace, int | float) or not 0 <= grace <= inf:
             refuse("grace", "a number of seconds, 0 or more", grace)
         self._members = [Member(listener) for listener in listeners]
-        self._conn, self._grace = listeners[0]._conn, grace
+        self._conn = listeners[0]._conn
+        self._grace = grace
         self._stopping = trio.Event()
         #: The first error of a listener.
         self._error: BaseException | None = None
-        #: Ends the block. Any thread may call it.
-        self._on_failure: Callable[[], object] = bool
+        #: Ends the block, once that has been entered. Any thread may call it.
+        self._on_failure: Callable[[], object] | None = None
 
     def __repr__(self) -> str:
         return f"<RunningListeners {', '.join(member.name for member in self._members)}>"
@@ -95,7 +94,7 @@ class RunningListeners:
     def _jobs(self) -> list[Callable[[], Awaitable[None]]]:
         return [*(partial(self._run, member) for member in self._members), self._report]
 
-    async def _run(self, member: Member) -> None:  # noqa: ASYNC910 - the listener has run
+    async def _run(self, member: Member) -> None:
         try:
             await member.run(self._stopping, self._grace)
         except Exception as error:  # noqa: BLE001 - the block raises it
@@ -115,11 +114,11 @@ class RunningListeners:
         if not self._stopping.is_set():
             await watch_and_publish(self._members, until_over)
 
-    async def _until_started(self) -> None:  # noqa: ASYNC910 - there is at least one
+    async def _until_started(self) -> None:
         for member in self._members:
             await member.has_started.wait()
 
-    async def _until_ended(self) -> None:  # noqa: ASYNC910 - as above
+    async def _until_ended(self) -> None:
         for member in self._members:
             await member.has_ended.wait()
 
@@ -129,7 +128,8 @@ class RunningListeners:
     def _fail(self, error: BaseException, name: str = "") -> None:
         if self._error is None:
             self._error = error
-            self._on_failure()
+            if self._on_failure is not None:
+                self._on_failure()
         elif name and isinstance(error, Exception):
             log_further_error(f"listener {name!r}", error)
 

@@ -121,7 +121,8 @@ class Heartbeat:
 
     async def _may_be_there(self) -> bool:
         """Return False if the server is silent, or no longer has our session. A server that refuses is alive."""
-        deadline, other = 0.0, None
+        deadline = 0.0
+        other = None
         try:
             login = await self._database.begin_login()
             deadline = trio.current_time() + self._database.timeout

@@ -77,8 +77,10 @@ def logging_in(connection: Connection) -> Iterator[None]:
 @contextmanager
 def using_pool(store: object, database: Database, limit: int | None) -> Iterator[Pool]:
     """Yield the pool of a store, which exists for as long as somebody uses it."""
-    pools, key = _registry().pools, (id(store), find_loop())
-    pool = pools[key] = pools.get(key) or Pool(database, limit)
+    pools = _registry().pools
+    key = (id(store), find_loop())
+    pool = pools.get(key) or Pool(database, limit)
+    pools[key] = pool
     pool.users += 1
     try:
         yield pool
@@ -111,7 +113,8 @@ class Pool:
         self._limit = inf if limit is None else limit
         self._reserved = 0
         # A lower limit, and the time at which it ends.
-        self._cap, self._cap_ends = inf, -inf
+        self._cap = inf
+        self._cap_ends = -inf
         # With the time of its return, the newest last.
         self._idle: list[tuple[float, PostgresSession]] = []
         self._last_return: tuple[float, PostgresSession | None] = -inf, None
@@ -160,7 +163,8 @@ class Pool:
         return chosen if not chosen.held or self._room + len(self._idle) > 0 else None
 
     def put(self, session: PostgresSession, *, is_new: bool = False) -> None:
-        now, (returned_at, returned) = trio.current_time(), self._last_return
+        now = trio.current_time()
+        (returned_at, returned) = self._last_return
         if is_new:
             self.size += 1
             self.first_opened.unpark_all()
@@ -178,7 +182,8 @@ class Pool:
 
     def hold_back(self, seconds: float, size: float) -> None:
         """Keep at most this many connections for a while."""
-        self._cap, self._cap_ends = size, trio.current_time() + seconds
+        self._cap = size
+        self._cap_ends = trio.current_time() + seconds
 
     def shrink(self) -> None:
         if self.size:
@@ -192,7 +197,8 @@ class Pool:
     def tidy(self) -> None:
         """Do what is due after some time."""
         self.close_idle(_PATIENCE if self._room < 0 else self.idle_time)
-        logins, now = _registry().logins, trio.current_time()
+        logins = _registry().logins
+        now = trio.current_time()
         for connection, since in logins.items():
             if not connection.pid and now - since > _PATIENCE:
                 logins[connection] = now
@@ -330,7 +336,8 @@ class Borrower:
 
     async def _keep(self) -> None:
         """Send heartbeats, and close idle connections."""
-        pool, main = self._pool, self._main.connection
+        pool = self._pool
+        main = self._main.connection
         while True:
             if not pool.size:
                 await pool.first_opened.park()

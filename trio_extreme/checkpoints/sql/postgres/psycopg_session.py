@@ -48,7 +48,8 @@ class PsycopgSession(PostgresSession):
                 # The function may change the connection's adapters or factories, which a cursor copies.
                 self._handlers_cursor = None
             elif self._state is State.BEGUN or await self._try_begin():
-                cursor = self._handlers_cursor = self._handlers_cursor or self.connection.driver.cursor()
+                cursor = self._handlers_cursor or self.connection.driver.cursor()
+                self._handlers_cursor = cursor
                 status = await self._try_execute(cursor, function.sql, function.parameters)
                 if status is not None:
                     self._refuse_ended(status)
@@ -150,7 +151,8 @@ class PsycopgSession(PostgresSession):
         error if the connection is lost.
         """
         await trio.lowlevel.checkpoint_if_cancelled()
-        database, driver = self.connection.database, self.connection.driver
+        database = self.connection.database
+        driver = self.connection.driver
         if database.has_shortcut is not None or not driver.lock.acquire(blocking=False):
             return
         works = False
@@ -213,7 +215,7 @@ class PsycopgSession(PostgresSession):
 
     @property
     def _setup(self) -> str:
-        setup = self._store._setup  # noqa: SLF001 - the store's own session
+        setup = self._store._setup
         # psycopg also takes bytes and composed SQL.
         return (
             setup if isinstance(setup, str) else setup.decode() if isinstance(setup, bytes) else str(setup.as_string())

@@ -126,7 +126,7 @@ class PostgresSession(DriverSession):
         try:
             session = type(self)(self.name, self._store, connection, self._memory, is_concurrent=True)
             session.work_for(self, ())
-            await session._prepare_further(self._schema)  # noqa: SLF001 - the same class
+            await session._prepare_further(self._schema)
         except BaseException:
             await connection.close()  # noqa: ASYNC102 - it is shielded
             raise
@@ -139,8 +139,13 @@ class PostgresSession(DriverSession):
 
     def work_for(self, main: PostgresSession, marks: tuple[int, ...]) -> None:
         """Run the next transaction for the listener of another session. It takes these shared locks."""
-        self.name, self.table, self.statements, self._marks = main.name, main.table, main.statements, marks
-        self._table, self._memory, self._first_statement = main._table, main._memory, main._first_statement
+        self.name = main.name
+        self.table = main.table
+        self.statements = main.statements
+        self._marks = marks
+        self._table = main._table
+        self._memory = main._memory
+        self._first_statement = main._first_statement
 
     async def _prepare_further(self, schema: str | None) -> None:
         try:
@@ -239,7 +244,8 @@ class PostgresSession(DriverSession):
             return {name for (name,) in self.connection.fetch(self._format(POSTGRES_SWAP_UNLOCKED), moves)}
 
     def _prepare_in(self, schema: str | None) -> None:
-        memory, self._schema = self._memory, schema
+        memory = self._memory
+        self._schema = schema
         self._set_timeouts()
         self._table = tables.prepare_tables(
             self.connection, self.name, schema, partial(self._run_setup, self._setup), memory
@@ -252,7 +258,8 @@ class PostgresSession(DriverSession):
             self.statements = POSTGRES_SERIALIZABLE
         self.table = tables.table_in(self._table.schema)
         memory.has_row = memory.has_row and memory.is_interrupted
-        memory.table, memory.is_interrupted = self._table, False
+        memory.table = self._table
+        memory.is_interrupted = False
         self._load()
 
     def _format(self, sql: str) -> str:

@@ -1,0 +1,57 @@
+"""The checked arguments of a `Listener`, which its runner and the parts of each run share."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Hashable
+from dataclasses import dataclass
+from typing import Any
+
+from trio_extreme.checkpoints.base import Checkpoints
+from trio_extreme.errors import InvalidArgument
+from trio_extreme.listeners.dead_letters.monitor import Monitor
+from trio_extreme.listeners.delivery import MAX_CONCURRENCY, check_event_count
+from trio_extreme.listeners.error_handling import Append
+from trio_extreme.listeners.on_error import OnError
+from trio_extreme.listeners.source import Source
+
+
+@dataclass(frozen=True, kw_only=True)
+class ListenerOptions:
+    """The arguments of a listener with or without partitions."""
+
+    name: str
+    source: Source
+    handle: Callable[..., Awaitable[object]]
+    on_error: OnError
+    #: Appends the links of `Park`.
+    append: Append
+    batch: int | None
+    monitor: Monitor
+
+    def __post_init__(self) -> None:
+        if self.batch is not None:
+            check_event_count("batch", self.batch)
+
+
+@dataclass(frozen=True, kw_only=True)
+class PlainOptions(ListenerOptions):
+    """The arguments of a listener without partitions."""
+
+    checkpoints: Checkpoints
+    standby: bool
+    caught_up: Callable[[], Awaitable[object]] | None
+    concurrency: int
+    key: Callable[[Any], Hashable] | None
+
+    def __post_init__(self) -> None:
+        if check_event_count("concurrency", self.concurrency) == 1:
+            if self.key is not None:
+                raise InvalidArgument("key= needs concurrency=: one event at a time is always handled in order")
+        elif self.concurrency > MAX_CONCURRENCY:
+            raise InvalidArgument(f"concurrency must be at most {MAX_CONCURRENCY:,}, not {self.concurrency:,}")
+        elif self.batch is not None:
+            raise InvalidArgument(
+                f"batch={self.batch} handles events in order, and concurrency={self.concurrency} does not: choose one "
+                "of them"
+            )
+        super().__post_init__()

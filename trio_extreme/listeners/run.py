@@ -1,0 +1,243 @@
+"""One run of a listener or of a partition: its state, its errors and its progress.
+
+Only the methods of `Run` change these. `status`, the metrics and the status table read them, from any thread.
+"""
+
+from __future__ import annotations
+
+from typing import Generic, TypeVar
+
+import trio
+
+from trio_extreme.listeners.progress import Progress
+from trio_extreme.listeners.signals import StopSignal, Wakeup
+from trio_extreme.listeners.stalls import Waits
+from trio_extreme.listeners.status import ListenerState
+
+P_co = TypeVar("P_co", bound=Progress, covariant=True)
+
+_HALTED = (ListenerState.PAUSED, ListenerState.PATCHING, ListenerState.OFFLINE)
+
+
+class Run:
+    """One call of a listener's `run`, or the time for which a replica runs one partition.
+
+    Each run is a new object, so nothing is ever reset. It continues the counts and the last error of `previous`. The
+    run of a partition also reports its errors to `parent`, which is the run of its replica.
+
+    =========== ============ ======================================================== ==================================
+    state       transition   meaning                                                  entered from
+    =========== ============ ======================================================== ==================================
+    STOPPED     `end`        has not reached its store yet, or has ended              any; no transition follows `end`
+    WAITING     `stand_by`   another replica or consumer handles the events           any
+    CATCHING_UP `catch_up`   handles stored events                                    any
+    LIVE        `go_live`    has handled all stored events, and handles new ones      CATCHING_UP; for a group, any
+    PAUSED      `pause`      handles no events until `resume`                         any
+    PATCHING    `make_way`   handles no events while another task patches or rebuilds any
+    OFFLINE     `go_offline` waits for its database or for the server                 any
+    =========== ============ ======================================================== ==================================
+
+    Only the task that the run belongs to makes a transition. The one exception is that a feed moves its partitions
+    between CATCHING_UP and LIVE. Other tasks only make requests, through `Control`, `finish` and the two signals.
+
+    A partition is only ever CATCHING_UP, LIVE or OFFLINE. A replica with partitions is never CATCHING_UP or LIVE, and
+    its status shows the worst state of its partitions while it has any.
+    """
+
+    def __init__(
+        self,
+        waits: Waits,
+        task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
+        *,
+        previous: Run | None = None,
+        parent: Run | None = None,
+    ) -> None:
+        self.waits = waits
+        self.stop_signal = StopSignal()
+        self.wakeup = Wakeup(self.stop_signal)
+        self._task_status = task_status
+        self._parent = parent
+        self._state = ListenerState.STOPPED
+        self._has_started = False
+        self._has_all_stored = False
+        self._is_working = False
+        self._is_finishing = False
+        self._has_ended = False
+        self._idle = trio.Event()
+        self._idle.set()
+        self._handled: int = 0 if previous is None else previous.handled
+        self._errors: int = 0 if previous is None else previous.errors
+        self._last_error: Exception | None = None if previous is None else previous.last_error
+
+    # --- the state
+
+    @property
+    def state(self) -> ListenerState:
+        return self._state
+
+    @property
+    def is_waiting(self) -> bool:
+        return self._state is ListenerState.WAITING
+
+    @property
+    def is_catching_up(self) -> bool:
+        return self._state is ListenerState.CATCHING_UP
+
+    @property
+    def is_live(self) -> bool:
+        return self._state is ListenerState.LIVE
+
+    @property
+    def is_offline(self) -> bool:
+        return self._state is ListenerState.OFFLINE
+
+    @property
+    def is_stopped(self) -> bool:
+        return self._state is ListenerState.STOPPED
+
+    @property
+    def is_halted(self) -> bool:
+        """True while the run is paused, patched or offline, so that events can pile up."""
+        return self._state in _HALTED
+
+    @property
+    def has_all_stored(self) -> bool:
+        """True if the subscription has delivered all stored events. The run goes live once they are handled too."""
+        return self._has_all_stored
+
+    @property
+    def has_ended(self) -> bool:
+        return self._has_ended
+
+    def stand_by(self) -> None:
+        self._state = ListenerState.WAITING
+
+    def catch_up(self) -> None:
+        self._state = ListenerState.CATCHING_UP
+        self._has_all_stored = False
+
+    def note_all_stored(self) -> None:
+        self._has_all_stored = True
+
+    def note_unsubscribed(self) -> None:
+        self._has_all_stored = False
+
+    def go_live(self) -> None:
+        self._state = ListenerState.LIVE
+
+    def pause(self) -> None:
+        self._state = ListenerState.PAUSED
+
+    def make_way(self) -> None:
+        self._state = ListenerState.PATCHING
+
+    def go_offline(self, error: Exception | None = None) -> None:
+        self._state = ListenerState.OFFLINE
+        if error is not None:
+            self.note_error(error)
+        self.set_idle()
+
+    def end(self) -> None:
+        self._state = ListenerState.STOPPED
+        self._has_ended = True
+        self.set_idle()
+
+    # --- starting and finishing
+
+    @property
+    def has_started(self) -> bool:
+        """True once `nursery.start(listener.run)` may return."""
+        return self._has_started
+
+    def report_started(self) -> None:
+        if not self._has_started:
+            self._has_started = True
+            self._task_status.started()
+
+    @property
+    def is_finishing(self) -> bool:
+        return self._is_finishing
+
+    def finish(self) -> None:
+        """Ask the run to end gracefully: after the last event that has begun, and with all events before that one."""
+        self._is_finishing = True
+        # A final signal would leave gaps between the events that have begun.
+        self.stop_signal.set()
+
+    # --- for a pause, a patch or a rebuild
+
+    @property
+    def is_working(self) -> bool:
+        """True while the run holds its lock and has loaded its checkpoint, even if it is paused."""
+        return self._is_working
+
+    def start_working(self) -> None:
+        self._is_working = True
+        self.set_idle()
+
+    def stop_working(self) -> None:
+        self._is_working = False
+        self.set_idle()
+
+    def set_idle(self) -> None:
+        """Note that no handler is running, and that the checkpoint is stored."""
+        self._idle.set()
+
+    def set_busy(self) -> None:
+        """Note that handlers may run again. The caller has seen every request that has set the stop signal."""
+        if self._idle.is_set():
+            self._idle = trio.Event()
+        self.stop_signal.clear()
+
+    async def until_idle(self) -> None:
+        await self._idle.wait()
+
+    # --- errors and progress
+
+    @property
+    def last_error(self) -> Exception | None:
+        return self._last_error
+
+    @property
+    def errors(self) -> int:
+        """The number of failed calls of the handler, in this run and all earlier ones."""
+        return self._errors
+
+    @property
+    def handled(self) -> int:
+        """The number of handled events, in this run and all earlier ones."""
+        return self._handled
+
+    def note_error(self, error: Exception) -> None:
+        """Record an error for the status, without counting it as a failed call of the handler."""
+        self._last_error = error
+        if self._parent is not None:
+            self._parent.note_error(error)
+
+    def note_failed_call(self, error: Exception) -> None:
+        self._last_error = error
+        self._errors += 1
+        if self._parent is not None:
+            self._parent.note_failed_call(error)
+
+    def note_handled(self, events: int) -> None:
+        self._handled += events
+
+
+class CheckpointedRun(Run, Generic[P_co]):
+    """A run that advances a checkpoint. An event counts as handled when `progress` has passed it."""
+
+    def __init__(
+        self,
+        progress: P_co,
+        task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
+        *,
+        previous: Run | None = None,
+        parent: Run | None = None,
+    ) -> None:
+        super().__init__(progress.waits, task_status, previous=previous, parent=parent)
+        self.progress = progress
+
+    @property
+    def handled(self) -> int:
+        return self.progress.handled
