@@ -63,5 +63,6 @@ class Backlogs:
             return events * self._call_times[key] > MAX_SECONDS
         if self.median is None or running <= self.median:
             return events * (self.median or 0.0) > MAX_SECONDS
-        # Others would pass the whole backlog of a slow key before its first call has returned.
+        # The key's first call is overdue, so its later calls are assumed to be slow too. Otherwise the other keys would
+        # run ahead of its whole backlog before that call returns.
         return running + (events - 1) * _OVERDUE_FACTOR * running > MAX_SECONDS

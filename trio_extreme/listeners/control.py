@@ -36,7 +36,7 @@ class Control:
 
     @contextmanager
     def intervening(self, intervention: str) -> Iterator[None]:
-        """Keep the listener from beginning further events during the block."""
+        """Ask the listener to halt during the block. In a rebuild, partitions wait for their locked rows instead."""
         if self.intervention is not None:
             raise trio.BusyResourceError(f"listener {self._name!r} is being {self.intervention}; one at a time")
         self.intervention = intervention

@@ -30,7 +30,7 @@ class CheckpointedHandler(GuardedHandler):
     """The handler of a listener with a checkpoint. After an event that counts as not handled, no other may follow."""
 
     _not_of_event = (CheckpointError, UnusableHandler)
-    # A connection that stays with a replica would wait for ever.
+    # With mode="read" the connection stays on a follower node, and would never get to the leader.
     _waits_for_leader = False
 
     def __init__(
@@ -158,7 +158,7 @@ class Delivery:
         await self._progress.store()
 
     async def _let_others_run(self) -> None:
-        """Be a checkpoint. Other tasks run if this one has not waited for a while."""
+        """Check for cancellation, and yield to other tasks if this task has run for a while."""
         if trio.current_time() > self._turn_ends:
             await trio.lowlevel.checkpoint()
             self._turn_ends = trio.current_time() + TURN

@@ -54,7 +54,7 @@ class _Count(NamedTuple):
     end: Any
     #: The number of handled events that the listener will have at `end`.
     handled_at_end: int
-    #: That number holds for as long as this stays the same.
+    #: Changes whenever the checkpoint moves without an event being handled here, which outdates `handled_at_end`.
     epoch: object
     #: In the log, the positions of the events that are left after the checkpoint `start`.
     positions: deque[Position]

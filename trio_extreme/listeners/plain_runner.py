@@ -306,7 +306,7 @@ class PlainRunner(Runner):
             return await try_hold()
 
     def _stalled_replica(self) -> str | None:
-        """Describe the wait for the working replica, if a checkpoint is overdue: a frozen one cannot log."""
+        """Describe the wait for the active replica if its checkpoint is overdue. That replica may be frozen."""
         left = self.lag.measure(is_live=False).events or 0
         if not self.current.is_waiting or left < self.progress.max_unstored:
             return None

@@ -81,7 +81,7 @@ class Waiters:
         return waiter.is_reached
 
     def release(self, is_reached: Callable[[Any], bool], up_to_ticket: float = inf) -> None:
-        """End the waits for the checkpoints that are reached. With one of them, all lower ones must be."""
+        """End the waits for the reached checkpoints. If `is_reached` accepts one, it must accept all lower ones."""
         too_new = []
         while self.heap and is_reached(self.first):
             entry = heappop(self.heap)

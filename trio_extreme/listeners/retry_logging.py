@@ -100,7 +100,7 @@ class Retries:
         self._failed_at = trio.current_time()
         if self._series is None or (not retries and quiet >= PATIENCE):
             self._series = _Series(cause)
-        # `Waits` reminds of one event that keeps failing.
+        # Further retries of one event with the same cause are not logged here, because `Waits` reports that stall.
         elif (retries and cause == self._series.cause) or not self._series.is_to_be_logged(cause):
             return
         msg = "%s retries %s, whose handler raised %s\n%s"

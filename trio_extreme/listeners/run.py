@@ -1,6 +1,7 @@
 """One run of a listener or of a partition: its state, its errors and its progress.
 
-Only the methods of `Run` change these. `status`, the metrics and the status table read them, from any thread.
+Only the methods of `Run` change the state and the errors. Only the methods of the run's `Progress` move its checkpoint.
+`status`, the metrics and the status table read both, from any thread.
 """
 
 from __future__ import annotations
@@ -22,8 +23,9 @@ _HALTED = (ListenerState.PAUSED, ListenerState.PATCHING, ListenerState.OFFLINE)
 class Run:
     """One call of a listener's `run`, or the time for which a replica runs one partition.
 
-    Each run is a new object, so nothing is ever reset. It continues the counts and the last error of `previous`. The
-    run of a partition also reports its errors to `parent`, which is the run of its replica.
+    Each run is a new object, and gets new parts that handle its events. It continues the counts and the last error of
+    `previous`. The run of a partition also reports its errors to `parent`, which is the run of its replica. What is
+    known about the store outlasts a run: the checkpoint, the rows of the partitions, and the totals of dead letters.
 
     =========== ============ ======================================================== ==================================
     state       transition   meaning                                                  entered from
@@ -37,11 +39,13 @@ class Run:
     OFFLINE     `go_offline` waits for its database or for the server                 any
     =========== ============ ======================================================== ==================================
 
-    Only the task that the run belongs to makes a transition. The one exception is that a feed moves its partitions
-    between CATCHING_UP and LIVE. Other tasks only make requests, through `Control`, `finish` and the two signals.
+    Transitions are made by the task that the run belongs to. A partition has two exceptions: its replica creates it in
+    CATCHING_UP, and its feed moves it between CATCHING_UP and LIVE. Other tasks only make requests, such as those of
+    `Control`, and then set `stop_signal` or `wakeup`. Any task of the listener may record an error.
 
-    A partition is only ever CATCHING_UP, LIVE or OFFLINE. A replica with partitions is never CATCHING_UP or LIVE, and
-    its status shows the worst state of its partitions while it has any.
+    A partition is only ever CATCHING_UP, LIVE or OFFLINE. A replica with partitions handles no events itself, so it is
+    WAITING while they work, and its status then shows their worst state. It is PAUSED while any replica halts all
+    partitions. While the server is unavailable, the status shows OFFLINE instead of a state that needs the server.
     """
 
     def __init__(
@@ -161,7 +165,7 @@ class Run:
     def finish(self) -> None:
         """Ask the run to end gracefully: after the last event that has begun, and with all events before that one."""
         self._is_finishing = True
-        # A final signal would leave gaps between the events that have begun.
+        # Concurrent handlers must also handle the queued events before the last begun one, so the signal is not final.
         self.stop_signal.set()
 
     # --- for a pause, a patch or a rebuild
@@ -184,7 +188,7 @@ class Run:
         self._idle.set()
 
     def set_busy(self) -> None:
-        """Note that handlers may run again. The caller has seen every request that has set the stop signal."""
+        """Let handlers run again, and clear the stop signal. First check that no request for a halt is open."""
         if self._idle.is_set():
             self._idle = trio.Event()
         self.stop_signal.clear()

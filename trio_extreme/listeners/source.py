@@ -44,7 +44,11 @@ class Ahead(NamedTuple):
 
 
 class Frontier(NamedTuple):
-    """The first event that is left and its checkpoint, or else None and the checkpoint up to which none is."""
+    """What the server has after a listener's checkpoint.
+
+    If there is an unhandled event, `event` is the first one, and `checkpoint` is its checkpoint. Otherwise `event` is
+    None, and the server has no event up to `checkpoint`.
+    """
 
     event: Event | None
     checkpoint: Any
@@ -218,7 +222,7 @@ class Source:
         return False
 
     async def find_next(self, handled: Any) -> Frontier:
-        """Return how far the server has no event after a checkpoint. Without a server, that is not far."""
+        """Find the first event after a checkpoint. If the server is unavailable, the result covers only `handled`."""
         after = self.beginning if handled is None else handled
         try:
             if self.conn.is_connected:

@@ -71,7 +71,10 @@ class Waits:
 
     @contextmanager
     def probing(self, probe: Callable[[], str | None]) -> Iterator[None]:
-        """Ask `probe` during the block what is waited for, or None. Another answer is progress, and so a new wait."""
+        """Call `probe` regularly during the block. It returns what the listener waits for, or None if there is no wait.
+
+        A text that differs from the previous one shows progress, and so begins a new wait.
+        """
         self._probes.append(probe)
         self.wake()
         try:

@@ -42,7 +42,7 @@ class ListenerState(Enum):
 class PartitionStatus:
     """The status of one partition of a listener.
 
-    - `state`: WAITING if the partition does not run in this replica
+    - `state`: if the partition does not run in this replica, the state of the replica, which is normally WAITING
     - `place`: the checkpoint up to which the partition's events have been handled, or None
     - `lag_seconds`, `last_error`: as in `ListenerStatus`, but known only to the replica that runs the partition
     """

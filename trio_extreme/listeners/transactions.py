@@ -221,7 +221,10 @@ class TransactionalProgress(Progress):
         return self._hook_failures.tolerated_in(transaction, text)
 
     async def _explain(self, error: Exception, handled: Any) -> None:
-        """Raise another error for one of the store, unless it fits. `handled` is what the failed commit had."""
+        """Raise the error that tells who is to blame for an error of the store. Return if `error` does that already.
+
+        `handled` is the event or list of a failed commit, or None if the transaction has failed before the commit.
+        """
         if isinstance(error, CommitRejected) and handled is not None:
             error = cast("Exception", error.__cause__)
         elif isinstance(error, CheckpointError):
@@ -231,7 +234,7 @@ class TransactionalProgress(Progress):
             with suppress(DatabaseUnavailable):
                 await self.confirm()
             if handled is None or not is_rejected_data(error):
-                # `on_error` applies to any other class.
+                # The event is not at fault, and only a `CheckpointError` bypasses `on_error`.
                 msg = f"checkpoint {self.name!r} of {self._store}: the transaction failed with {type(error).__name__}"
                 raise CheckpointError(msg) from error
         is_single = isinstance(handled, list) and len(handled) == 1

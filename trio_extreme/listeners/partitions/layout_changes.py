@@ -33,7 +33,7 @@ class Alignment:
         """Return whether to wait for the partition that is at this checkpoint."""
         if slowest != self._slowest:
             if self._has_given_up:
-                # If every event takes this long, it would never catch up.
+                # With a fixed patience, a partition whose events all take longer would never catch up.
                 self._patience *= 2
             self._slowest = slowest
             self._since = now

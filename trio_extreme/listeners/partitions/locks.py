@@ -75,7 +75,8 @@ class Locks:
         # A replica that froze in a pipeline or a COPY would keep its partition's row locked: no timeout runs there.
         pids = holders("connection").difference(*(holders(_connection_of(each)) for each in replicas))
         orphans = {(pid, transactions[pid]) for pid in pids}
-        # Only one that stays: after it, the same connection may work for another listener.
+        # Only a transaction that the previous census has also found is terminated. After a transaction has ended, its
+        # connection may work for another listener.
         for orphan in orphans & self.orphans:
             await self._locks.terminate(*orphan)
         self.orphans = orphans

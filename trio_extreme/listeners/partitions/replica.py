@@ -57,7 +57,8 @@ class Replica:
         self.waits = run.waits
         self.view = view
         self._run = run
-        #: This replica halts all others, and no partition runs. Or a listener without partitions has the name.
+        #: True if no partition runs in any replica: either because this replica has halted them all, or because a
+        #: listener without partitions holds the lock.
         self.is_quiet = False
         #: Tasks wait here for a change of `is_quiet` or of the state, or for the end of a worker.
         self.changed = trio.lowlevel.ParkingLot()

@@ -117,7 +117,7 @@ class Worker:
         self._working = trio.CancelScope()
         # When its row was moved last.
         self._moved_at = 0.0
-        # While the replica moves its row, an event for the end of that.
+        # Exists while the replica moves this partition's row past foreign events, and is set when it has done so.
         self._passing: trio.Event | None = None
         self._queue: Queue | None = None
         # The events that were taken from the queue last.
