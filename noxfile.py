@@ -313,6 +313,7 @@ def simulation(session: nox.Session) -> None:
     session.run("python", "-m", "tests.simulation", "--minutes", "2", "--jobs", "2", "--listen")
     session.run("python", "-m", "tests.simulation", "--minutes", "2", "--jobs", "2", "--proxy")
     session.run("python", "-m", "tests.simulation", "--minutes", "1", "--jobs", "2", "--recreate")
+    session.run("python", "-m", "tests.simulation", "--minutes", "2", "--jobs", "2", "--deploy")
 
 
 @nox.session(python=LOWEST_PYTHON)

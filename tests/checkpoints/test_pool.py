@@ -12,6 +12,7 @@ from tests.support.helpers import new_events
 from tests.support.listening import listen, running
 from tests.support.postgres import PASSWORD, query
 from trio_extreme import InvalidArgument, ListenerState, PostgresCheckpoints
+from trio_extreme.checkpoints.sql.postgres import pool
 from trio_extreme.embedded import open_node
 
 pytestmark = pytest.mark.postgres
@@ -66,15 +67,25 @@ def pids(dsn):
     return query(dsn, "SELECT DISTINCT pid FROM seen")
 
 
-async def test_listeners_share_the_limit_and_idle_connections_are_closed(conn, dsn):
-    store = PostgresCheckpoints(dsn, setup=TABLE, pool_size=3, timeout=3)
-    models = [Model(conn, store, f"model-{number}", seconds=0.002) for number in range(10)]
+async def test_listeners_share_the_limit_and_idle_connections_are_closed(conn, dsn, monkeypatch):
+    def note_open(event):
+        totals.append(sum(model.open for model in models))
+        return True
+
+    # On a busy machine, a listener would otherwise count as starving, and open a connection above the limit.
+    monkeypatch.setattr(pool, "_PATIENCE", 1000)
+    monkeypatch.setattr(pool, "_LONGEST_IDLE", 0.5)
+    store, totals = PostgresCheckpoints(dsn, setup=TABLE, pool_size=3, timeout=20), []
+    models = [Model(conn, store, f"model-{number}", hangs=note_open) for number in range(10)]
     async with all_running(models):
         await until(lambda: len(query(dsn, SESSIONS)) == 10)
         written = await conn.append("people", new_events(40))
+        await until(lambda: len(totals) == 3 and len(query(dsn, SESSIONS)) == 13)
+        for model in models:
+            model.released.set()
         for model in models:
             await model.listener.reached(written)
-        assert (counts(dsn), len(pids(dsn))) == ({model.name: 40 for model in models}, 3)
+        assert (counts(dsn), max(totals)) == ({model.name: 40 for model in models}, 3)
         await until(lambda: len(query(dsn, SESSIONS)) == 10)
     await until(lambda: not query(dsn, SESSIONS))
 

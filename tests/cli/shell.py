@@ -25,6 +25,7 @@ from unittest.mock import patch
 import pytest
 import trio
 
+from tests.support.reaper import tie_to_this_process
 from tests.support.systems import WINDOWS, needs_signals, needs_terminal, require
 from trio_extreme import ANY, NewEvent, open_connection
 from trio_extreme.cli import main
@@ -293,6 +294,7 @@ class Subprocess(Command):
         stdin, stdout, stderr = self._its_files
         command = [*(ON_TERMINAL if terminal else program), *split(line), *more]
         self.process = self.enter_context(subprocess.Popen(command, stdin=stdin, stdout=stdout, stderr=stderr))
+        tie_to_this_process(self.process)
         self.callback(self.process.kill)
         for file in self._its_files:
             file.close()

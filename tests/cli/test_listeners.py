@@ -13,7 +13,7 @@ from tests.cli.shell import run_on_terminal
 from tests.faces.using import wait_until
 from tests.support.postgres import dsn, postgres
 from trio_extreme import ALL, DeadLetter, Filter, NewEvent, Retry, blocking
-from trio_extreme.listeners.dead_letters import monitor, queues
+from trio_extreme.listeners.dead_letters import monitor, schedule
 from trio_extreme.listeners.partitions.layouts import hash_of
 from trio_extreme.listeners.service import members, publishing
 
@@ -51,7 +51,7 @@ def shop(request, server, tmp_path, monkeypatch):
     monkeypatch.setattr(publishing, "_SAMPLE_INTERVAL", 0.05)
     monkeypatch.setattr(members, "_FAILING_TIME", 0.2)
     monkeypatch.setattr(monitor, "_POLL_INTERVAL", 0.1)
-    monkeypatch.setattr(queues, "_FIRST_DELAY", 300)
+    monkeypatch.setattr(schedule, "FIRST_DELAY", 300)
     if request.param == "sqlite":
         return Shop(server, SqliteModel(tmp_path / "shop.db"), ("--sqlite", str(tmp_path / "shop.db")))
     address = request.getfixturevalue("dsn")

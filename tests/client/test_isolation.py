@@ -11,6 +11,7 @@ from trio_extreme import Acl, InvalidArgument, NewEvent, Redirected, Settings, S
 from trio_extreme.embedded import User, open_cluster
 from trio_extreme.embedded.cluster.states import State
 from trio_extreme.grpc.channel import Channel
+from trio_extreme.operations.base import not_ready
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
@@ -262,6 +263,26 @@ async def test_a_follower_whose_gossip_is_late_after_an_election_is_not_left(grp
             follower.members = lambda: late
             await trio.sleep(60)
             assert (follower.members, conn.statistics().reconnects) == (current, 0)
+
+
+async def test_a_busy_leader_is_not_leaderless(monkeypatch, caplog):
+    async def ask(*_):
+        raise not_ready(is_busy=True)
+
+    async with open_scene(grpc=False) as scene, scene.open() as conn:
+        monkeypatch.setattr(conn._engine.current.session, "ask", ask)
+        await trio.sleep(60)
+        assert (conn.statistics().reconnects, caplog.text) == (0, "")
+
+
+@both_protocols
+async def test_the_dead_entry_of_a_restarted_node_is_ignored(grpc, caplog):
+    async with open_scene(grpc) as scene, scene.open(mode="read") as conn:
+        node = await scene.node_of(conn)
+        current = node.members
+        node.members = lambda: [node.member()._replace(state=State.PRE_REPLICA, is_alive=False), *current()]
+        await trio.sleep(60)
+        assert (conn.statistics().reconnects, caplog.text) == (0, "")
 
 
 async def test_it_does_not_leave_for_a_node_that_accepts_no_connection():

@@ -12,6 +12,7 @@ from tempfile import NamedTemporaryFile
 
 import httpx
 
+from tests.support.reaper import tie_to_this_process
 from tests.support.systems import needs_signals, require
 
 ROOT = Path(__file__).parents[2]
@@ -53,6 +54,7 @@ def running(folder, variables, *arguments, **options):
     with NamedTemporaryFile("a", dir=folder, suffix=".log", delete=False) as log:
         options |= {"cwd": folder, "env": environment, "stdout": log, "stderr": log, "start_new_session": True}
         process = subprocess.Popen(command, **options)
+        tie_to_this_process(process)
     with process:
         try:
             yield Program(process, Path(log.name))

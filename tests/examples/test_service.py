@@ -23,6 +23,7 @@ from examples.service.balances import Balances
 from examples.service.web import make_app
 from tests.support.listening import running
 from tests.support.postgres import dsn, postgres
+from tests.support.reaper import tie_to_this_process
 from tests.support.systems import needs_signals
 from trio_extreme import Aggregates, open_connection, run_listeners
 from trio_extreme.embedded import open_node
@@ -75,6 +76,7 @@ async def replica(folder, **variables):
         environment = os.environ | defaults | variables | {"BIND": f"fd://{listening.fileno()}"}
         command = [sys.executable, "-m", "examples.service"]
         process = subprocess.Popen(command, cwd=folder, env=environment, pass_fds=[listening.fileno()])  # noqa: ASYNC220 - it returns at once
+        tie_to_this_process(process)
         url = f"http://127.0.0.1:{listening.getsockname()[1]}"
     with process:
         try:

@@ -10,6 +10,8 @@ from trio_extreme.listeners.transactions import TransactionalProgress
 
 SETUP = "CREATE TABLE IF NOT EXISTS booked (turn INTEGER, stream TEXT, number INTEGER)"
 TABLE = "trio_extreme_dead_letters"
+# A logged traceback shows source lines, so the message must not be in the line that raises it.
+SECRET = "the card 4111 is unknown"
 ACCOUNTS = Filter.by_stream("account-")
 
 
@@ -31,7 +33,7 @@ class Bank:
             await db.execute(f"INSERT INTO booked VALUES ({self._turn}, '{event.stream}', {event.number})")  # noqa: S608
             if (event.stream, event.number) in self.bad:
                 self.failures.append((trio.current_time(), event.stream, event.number))
-                raise self.error("the card 4111 is unknown")
+                raise self.error(SECRET)
 
     @property
     def handlers(self):

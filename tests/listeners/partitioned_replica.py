@@ -86,6 +86,9 @@ BUGS = {
 }
 BROKEN, FLAKY = ({f"order-{number}" for number in numbers} for numbers in (range(4), range(4, 10)))
 """With dead letters, the broken handler rejects every fifth event of these, and both fail now and then for those."""
+PARENTS, CHILDREN = ({f"order-{number}" for number in numbers} for numbers in (range(10, 16), range(16, 24)))
+"""With dead letters, each event of a child names an event of a parent, whose row its handler requires."""
+PARENT = "SELECT FROM handled WHERE stream = %s AND number = %s"
 KEYS = {0: {}, 1: {"key": lambda event: event.stream[::-1]}}
 
 
@@ -97,6 +100,10 @@ async def main(arguments):
         await db.execute(INSERT, [event.stream, event.number, os.getpid()])
         if halts:
             await db.run(halts.pop())
+        if arguments.handler == "disastrous":
+            raise NameError
+        if event.data and not await db.run(lambda raw: raw.execute(PARENT, event.json()).fetchall()):
+            raise LookupError
         if arguments.handler == "broken" and event.stream in BROKEN and event.number % 5 == 1:
             raise KeyError
         if arguments.handler and event.stream in FLAKY and random() < 0.1:
@@ -125,7 +132,7 @@ if __name__ == "__main__":
     parser.add_argument("dsn")
     parser.add_argument("number", type=int, help="of partitions")
     parser.add_argument("--key", type=int, choices=KEYS, default=0)
-    parser.add_argument("--handler", choices=["broken", "fixed"], help="use dead letters")
+    parser.add_argument("--handler", choices=["broken", "disastrous", "fixed"], help="use dead letters")
     parser.add_argument("--halt", choices=HALTS, help="where the first transaction stands still")
     parser.add_argument("--bug", choices=BUGS, help="a bug to plant")
     given = parser.parse_args()

@@ -25,7 +25,6 @@ from trio_extreme import (
     ListenerState,
     MemoryCheckpoints,
     NewEvent,
-    NotMaster,
     Retry,
     Skip,
     SqliteCheckpoints,
@@ -93,6 +92,24 @@ async def test_later_events_of_a_key_wait_others_go_on_and_the_next_deploy_drain
         await bank.write()
         await bank.catch_up(listener)
     assert bank.booked() == bank.written
+
+
+async def test_a_large_batch_of_a_blocked_key_is_queued_whole(bank, stopped, conn):
+    await conn.append(A, [NewEvent("Paid") for _ in range(200)])
+    async with running(listener := bank.listener(batch=200)):
+        await bank.catch_up(listener)
+        assert listener.status.dead_letters == 202
+    assert [number for _, number, _ in await entries_of(listener)] == list(range(1, 203))
+
+
+async def test_a_listener_drains_a_key_that_another_listener_has_blocked_earlier(bank, stopped):
+    bank.bad = {(A, 0)}
+    async with running(other := bank.listener(name="other")):
+        await bank.catch_up(other)
+    bank.bad.clear()
+    async with running(stopped):
+        await trio.sleep(10)
+    assert (await entries_of(stopped), len(await entries_of(other))) == ([], 3)
 
 
 async def test_a_batch_with_blocked_keys_finds_its_failed_event_at_once(bank, stopped):
@@ -473,22 +490,21 @@ async def test_an_event_is_read_through_its_link_or_else_by_its_reference(bank, 
     assert links[0] == (gone != "links")
 
 
-async def test_only_the_leader_can_confirm_that_an_event_is_gone(bank, conn, monkeypatch):
-    async def as_a_follower(*args, require_master, **options):
-        if require_master:
-            raise NotMaster("it is a follower", None)
-        return await read_event("nothing", 0, **options)
+async def test_a_follower_that_lags_cannot_confirm_that_an_event_is_gone(bank, conn, monkeypatch):
+    def lagging(call):
+        return lambda _, *args, **options: call("nothing", *args, **options)
 
-    bank.bad, read_event = {(A, 0)}, conn.read_event
+    bank.bad = {(A, 0)}
     await bank.write("a")
     async with running(listener := bank.listener(stream=A)):
         await listener.reached(2)
-        monkeypatch.setattr(conn, "read_event", as_a_follower)
+        for name in ("read_event", "last_number"):
+            monkeypatch.setattr(conn, name, lagging(getattr(conn, name)))
         bank.bad.clear()
         await trio.sleep(100)
         assert [entry.is_gone for entry in await listener.dead_letters()] == [False] * 3
         monkeypatch.undo()
-        await trio.sleep(2)
+        await trio.sleep(30)
     assert bank.booked() == bank.written
 
 

@@ -1,8 +1,10 @@
 """`DeadLetter` on a real PostgreSQL: with partitions, replicas, roles and restores, and with each driver."""
 
 import threading
+from contextlib import suppress
 from functools import partial
 
+import psycopg
 import pytest
 import trio
 
@@ -15,10 +17,20 @@ from tests.listeners.partitioned import rows, until_shared
 from tests.sessions.steps import GRPC, TCP
 from tests.support.listening import running
 from tests.support.postgres import PASSWORD, query
-from trio_extreme import CheckpointError, DeadLetter, InvalidArgument, ListenerState, PostgresCheckpoints, blocking
+from trio_extreme import (
+    CheckpointError,
+    DeadLetter,
+    Handlers,
+    InvalidArgument,
+    ListenerState,
+    NewEvent,
+    PostgresCheckpoints,
+    Skip,
+    blocking,
+)
 from trio_extreme.checkpoints.sql.dead_letters import CREATE
 from trio_extreme.embedded import open_node
-from trio_extreme.listeners.dead_letters import monitor, queues
+from trio_extreme.listeners.dead_letters import monitor, queues, schedule
 
 __all__ = ["settings"]
 
@@ -49,7 +61,7 @@ def bank(conn, dsn, monkeypatch):
 @pytest.fixture
 def no_backoff(monkeypatch):
     """After a failure, a key is retried only at a takeover or on request."""
-    monkeypatch.setattr(queues, "_FIRST_DELAY", 300)
+    monkeypatch.setattr(schedule, "FIRST_DELAY", 300)
 
 
 async def fill(bank, **options):
@@ -96,9 +108,9 @@ async def test_the_key_of_the_partitions_is_that_of_the_queues(bank):
 
 
 async def test_partitions_share_a_feed_although_each_loads_its_dead_letters(bank, monkeypatch):
-    async def load_slowly(self, session, partition, partitions):
-        await trio.sleep(0.1 * partition)
-        await load(self, session, partition, partitions)
+    async def load_slowly(self):
+        await trio.sleep(0.1 * self._keys.partition)
+        await load(self)
 
     load, keys = queues.KeyQueues.load, []
     monkeypatch.setattr(queues.KeyQueues, "load", load_slowly)
@@ -323,3 +335,92 @@ def test_a_store_in_mysql_rejects_the_policy(settings):
     store = Alchemy(BLOCKING, "pymysql").store("mysql://127.0.0.1/shop")
     with pytest.raises(InvalidArgument, match="with one of these two databases; with this SqlAlchemyCheckpoints"):
         blocking.Listener(blocking.open_connection(settings), "people", print, checkpoints=store, on_error=DeadLetter())
+
+
+NAMES = "CREATE TABLE IF NOT EXISTS names (name TEXT PRIMARY KEY)"
+
+
+async def insert_name(event, db):
+    """Catch a duplicate without a savepoint, which leaves the transaction aborted."""
+    with suppress(psycopg.errors.UniqueViolation):
+        await db.execute("INSERT INTO names VALUES (%s)", [event.json()])
+
+
+async def listen_to_names(bank, dsn, **options):
+    for number, name in enumerate(["ana", "bo", "ana", "cy"]):
+        await bank.conn.append(f"account-{number}", NewEvent.json("Named", name))
+    handlers = Handlers()
+    handlers.otherwise(insert_name)
+    return bank.listener(handlers, checkpoints=PostgresCheckpoints(dsn, setup=NAMES), **options)
+
+
+@pytest.mark.parametrize("options", [{}, {"batch": 10}, {"partitions": 2, "key": lambda _: 0}], ids=list)
+async def test_a_handler_that_leaves_its_transaction_aborted_makes_an_entry(bank, dsn, options):
+    async with running(listener := await listen_to_names(bank, dsn, **options)):
+        await bank.catch_up(listener)
+        errors = listener.status.errors
+        await listener.retry_dead_letters()
+        await until(lambda: listener.status.errors > errors)
+        assert (await entries_of(listener))[0] == ("account-2", 0, "TransactionAborted")
+        assert isinstance(listener.status.last_error.__cause__, psycopg.errors.UniqueViolation)
+    assert len(query(dsn, "SELECT FROM names")) == (2 if "key" in options else 3)
+
+
+@pytest.mark.parametrize("options", [{"on_error": None}, {"on_error": Skip(), "batch": 10}], ids=list)
+async def test_without_the_policy_an_aborted_transaction_ends_the_listener_and_names_its_event(bank, dsn, options):
+    listener = await listen_to_names(bank, dsn, **options)
+    with pytest.raises(CheckpointError, match=r"^<LogEvent account-2/0.* was not handled: .*savepoint"):
+        await listener.run()
+    assert len(query(dsn, "SELECT FROM names")) == 2
+
+
+@pytest.mark.usefixtures("no_backoff")
+async def test_a_request_does_not_wait_for_a_retry_that_hangs(bank, dsn):
+    async def hang(event, db):
+        has_begun.set()
+        await trio.sleep_forever()
+
+    has_begun = trio.Event()
+    bank.bad = {(A, 0), ("account-b", 0)}
+    await bank.write("ab")
+    async with running(listener := bank.listener()):
+        await bank.catch_up(listener)
+    async with running(listener := bank.listener(hang)):
+        await has_begun.wait()
+        with trio.fail_after(30):
+            await listener.retry_dead_letters()
+            await listener.retry_dead_letters(await listener.dead_letters())
+    assert query(dsn, f"SELECT stream, requests FROM {TABLE} WHERE requests > 0") == [("account-b", 2)]  # noqa: S608
+
+
+async def test_a_retry_that_costs_each_replica_its_lock_holds_up_no_other_key(bank):
+    async def handle(event, db):
+        if event.stream == A:
+            await db.execute("SELECT pg_terminate_backend(pg_backend_pid())")
+        await bank.book(event, db)
+
+    await fill(bank)
+    await bank.write("b")
+    async with trio.open_nursery() as nursery:
+        for _ in range(3):
+            nursery.start_soon(bank.listener(handle, standby=True).run)
+        await until(lambda: bank.booked() == bank.but(a=[0]))
+        nursery.cancel_scope.cancel()
+
+
+async def test_keys_that_have_failed_get_a_quarter_of_the_pool(bank, dsn):
+    async def handle(event, db):
+        if (event.stream, 0) in bank.bad and event.stream in seen:
+            hanging.append(event.stream)
+            await trio.sleep_forever()
+        seen.add(event.stream)
+        await bank.book(event, db)
+
+    seen, hanging = set(), []
+    store = PostgresCheckpoints(dsn, setup=SETUP, pool_size=8)
+    await bank.write(MANY, rounds=1)
+    bank.bad = {(stream, 0) for stream in bank.written}
+    async with running(bank.listener(handle, checkpoints=store, partitions=16)):
+        await until(lambda: len(hanging) >= 2)
+        await trio.sleep(1.5)
+        assert len(hanging) == 2

@@ -10,7 +10,7 @@ import trio
 
 from tests.checkpoints.models import until
 from tests.listeners.partitioned import Shop, clear, handled, rows, until_shared
-from tests.listeners.partitioned_replica import BROKEN, FLAKY
+from tests.listeners.partitioned_replica import BROKEN, CHILDREN, FLAKY, PARENTS
 from tests.listeners.test_processes import node, start, suffer, url_of
 from tests.sessions.steps import GRPC, TCP
 from tests.support.listening import running
@@ -39,7 +39,8 @@ FAULTS = [
     *(("table", "rebuild"), ("host", "fail_over")),
 ]
 # While there are entries, another key is rejected.
-WITH_DEAD_LETTERS = [*(each for each in FAULTS if each != ("deploy", "key")), *[("deploy", "handler")] * 2]
+WITH_DEAD_LETTERS = [*(each for each in FAULTS if each != ("deploy", "key")), *[("deploy", "handler")] * 3]
+NEXT_HANDLER = {"broken": "disastrous", "disastrous": "fixed", "fixed": "broken"}
 
 
 class Inexact(AssertionError):
@@ -67,6 +68,10 @@ class Day:
         random = Random(self._random.random())
         while not self.should_end:
             stream, event = f"order-{random.randrange(24)}", NewEvent("Placed")
+            parents = sorted(each for each in PARENTS if self.written.get(each))
+            if self.handler and stream in CHILDREN and parents:
+                parent = random.choice(parents)
+                event = NewEvent.json("Placed", [parent, self.written[parent][-1]])
             number = len(self.written[stream])
             while len(self.written[stream]) == number:
                 with suppress(ConnectionLost, NotReady, OperationTimedOut, OutcomeUnknown):
@@ -80,7 +85,7 @@ class Day:
             self.key = 1 - self.key
         elif change == "handler":
             self.most_dead_letters = max(self.most_dead_letters, len(query(self._dsn, DEAD_LETTERS)))
-            self.handler = "fixed" if self.handler == "broken" else "broken"
+            self.handler = NEXT_HANDLER[self.handler]
         else:
             self.number = self._random.choice([each for each in (2, 3, 5, 8, 13) if each != self.number])
         for index, old in enumerate(self.replicas):
@@ -102,7 +107,7 @@ class Day:
     async def catch_up(self):
         """Wait until what has been written is handled. A rebuild may take any time, as long as it moves."""
         counts = {stream: len(numbers) for stream, numbers in self.written.items()}
-        counts |= dict.fromkeys(BROKEN if self.handler == "broken" else (), 0)
+        counts |= dict.fromkeys({"broken": BROKEN, "disastrous": counts}.get(self.handler, ()), 0)
         model = self.check()
         while any(len(model.get(stream, [])) < count for stream, count in counts.items()):
             await until(lambda: self.check() != model, 0.1)  # noqa: B023 - it is called at once
@@ -157,7 +162,7 @@ def live(start, postgres, dsn, tmp_path):
                     # Otherwise the next fault hits them while they recover.
                     if random.random() < 0.7:
                         await day.catch_up()
-                if day.handler == "broken":
+                while day.handler not in (None, "fixed"):
                     await day.deploy("handler")
                 day.should_end = True
             await day.catch_up()

@@ -23,6 +23,7 @@ from tests.listeners.replica import SETUP
 from tests.sessions.steps import GRPC, TCP
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
+from tests.support.reaper import tie_to_this_process
 from trio_extreme import (
     ConnectionLost,
     FileCheckpoints,
@@ -52,6 +53,7 @@ class Program:
 
     def start(self):
         self.process = subprocess.Popen(self._command, cwd=ROOT, stdout=subprocess.PIPE, stderr=self._log)
+        tie_to_this_process(self.process)
 
     async def started(self):
         """Return its first line."""

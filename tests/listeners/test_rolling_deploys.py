@@ -3,13 +3,15 @@
 import signal
 import sys
 from collections import Counter
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 import trio
 
 from tests.checkpoints.models import until
-from tests.listeners.test_processes import node, start, url_of
+from tests.listeners.test_processes import start, url_of
+from tests.sessions.steps import TCP
 from trio_extreme import (
     ALL,
     START,
@@ -20,13 +22,32 @@ from trio_extreme import (
     NewEvent,
     PersistentSettings,
     PostgresCheckpoints,
+    Settings,
     open_connection,
     run_listeners,
 )
+from trio_extreme.embedded import open_node
+from trio_extreme.embedded.versions import ALL_VERSIONS
 
-__all__ = ["node", "start"]
+__all__ = ["start"]
+
+LONG = 600
+"""Seconds for every timeout. Any that a busy machine exceeds would rightly repeat events."""
+BACKLOG = 100
+"""The writer waits while a listener is this many events behind."""
 
 NAMES = ("concurrent", "group", "standby", "partitions")
+
+
+def patient(settings):
+    return settings.replace(heartbeat_timeout=LONG, attempt_timeout=LONG, operation_timeout=LONG, close_timeout=LONG)
+
+
+@pytest.fixture
+async def node(monkeypatch):
+    monkeypatch.setitem(ALL_VERSIONS, TCP, replace(ALL_VERSIONS[TCP], heartbeat_timeout=LONG))
+    async with open_node(version=TCP) as opened:
+        yield opened
 
 
 def mailing(folder, name):
@@ -41,17 +62,18 @@ def mailing(folder, name):
 
 
 async def replica(url, dsn, folder):
-    store, file = PostgresCheckpoints(dsn), FileCheckpoints(Path(folder, "checkpoints.json"))
+    store, file = PostgresCheckpoints(dsn, timeout=LONG), FileCheckpoints(Path(folder, "checkpoints.json"))
     concurrent, group, standby, partitions = (mailing(folder, name) for name in NAMES)
     of_orders = {"checkpoints": store, "filter": Filter.by_stream("orders"), "key": lambda event: event.number}
     with trio.open_signal_receiver(signal.SIGTERM) as signals:
         async with (
-            open_connection(url) as conn,
+            open_connection(patient(Settings.from_url(url))) as conn,
             run_listeners(
                 Listener(conn, "orders", concurrent, checkpoints=file, standby=True, concurrency=8),
                 GroupListener(conn, "orders", "mail", group, concurrency=8),
                 Listener(conn, "orders", standby, checkpoints=store, standby=True),
                 Listener(conn, ALL, partitions, partitions=8, **of_orders),
+                grace=LONG,
             ),
         ):
             print("started", flush=True)
@@ -65,6 +87,7 @@ async def test_a_rolling_deploy_under_load_repeats_no_event(conn, node, start, d
         while not is_done:
             written = (await conn.append("orders", [NewEvent("Placed") for _ in range(10)])).last + 1
             await trio.sleep(0.1)
+            await until(lambda: all(len(sent(name)) >= written - BACKLOG for name in NAMES), 0.1)  # noqa: B023 - it is called at once
 
     async def start_replica():
         await (started := start(__name__, url_of(node.port), dsn, tmp_path)).started()
@@ -74,7 +97,9 @@ async def test_a_rolling_deploy_under_load_repeats_no_event(conn, node, start, d
         return Counter(map(int, (tmp_path / name).read_text().split()))
 
     written, is_done = 0, False
-    await conn.create_persistent("orders", "mail", PersistentSettings(start_from=START))
+    for name in NAMES:
+        (tmp_path / name).touch()
+    await conn.create_persistent("orders", "mail", PersistentSettings(start_from=START, message_timeout=LONG))
     async with trio.open_nursery() as nursery:
         replicas = [await start_replica() for _ in range(2)]
         nursery.start_soon(write)

@@ -185,6 +185,19 @@ async def test_an_error_during_the_stop_is_raised(conn):
             await trio.sleep(0.5)
 
 
+async def test_a_replica_is_not_ready_while_it_drains(conn):
+    async def handle(event):
+        await trio.sleep(1)
+        readiness.append(listeners.is_ready)
+
+    readiness = []
+    async with run_listeners(listen(conn, handle, "orders")) as listeners:
+        await conn.append("orders", NewEvent("Placed"))
+        await trio.sleep(0.5)
+        assert listeners.is_ready
+    assert readiness == [False]
+
+
 async def test_a_listener_that_returns_only_ends_the_readiness(conn):
     async with run_listeners(listen(conn, Seen(stop_at=0))) as listeners:
         assert listeners.is_ready

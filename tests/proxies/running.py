@@ -12,6 +12,8 @@ from pathlib import Path
 import pytest
 import trio
 
+from tests.support.reaper import tie_to_this_process
+
 ROOT = Path(__file__).parents[2]
 GUIDE = (ROOT / "docs/operations/proxies.md").read_text("utf-8")
 NGINX, HAPROXY, TRAEFIK = re.findall(r"^```(?:nginx|none|yaml)\n(.*?)^```$", GUIDE, re.DOTALL | re.MULTILINE)
@@ -86,6 +88,7 @@ def run_traefik(folder, backend):
 @asynccontextmanager
 async def _run(command, port, reload_signal):
     process = await trio.lowlevel.open_process(command, stdin=subprocess.DEVNULL)
+    tie_to_this_process(process)
     try:
         await wait_for_port(process, port)
         yield RunningProxy(process, port, reload_signal)

@@ -14,6 +14,7 @@ import trio
 import trio_extreme as te
 from tests.proxies.running import free_port, run_haproxy, run_nginx, run_traefik, wait_for_port
 from tests.support.helpers import assert_nothing_left, new_events
+from tests.support.reaper import tie_to_this_process
 
 pytestmark = pytest.mark.proxies
 
@@ -31,6 +32,7 @@ class Server:
 
     async def start(self):
         self._process = await trio.lowlevel.open_process(self._command, stdin=subprocess.DEVNULL)
+        tie_to_this_process(self._process)
         await wait_for_port(self._process, self.port)
 
     async def stop(self):

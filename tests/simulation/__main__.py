@@ -20,6 +20,7 @@ from tests.simulation.bugs import BUGS, KINDS, planted
 from tests.simulation.clusters import simulate_cluster
 from tests.simulation.commands import simulate_commands
 from tests.simulation.day import Day, command
+from tests.simulation.deploys import simulate_deploys
 from tests.simulation.elections import simulate_elections
 from tests.simulation.listening import simulate_listeners
 from tests.simulation.pinning import pin
@@ -31,6 +32,7 @@ from tests.simulation.stalled_listening import simulate_stalls
 OTHER_DAYS = {
     "cluster": simulate_cluster,
     "decide": simulate_commands,
+    "deploy": simulate_deploys,
     "elect": simulate_elections,
     "listen": simulate_listeners,
     "proxy": simulate_proxy,
@@ -112,6 +114,7 @@ def _parser() -> argparse.ArgumentParser:
         ("grpc", "days over gRPC"),
         ("cluster", "days of a cluster"),
         ("decide", "days of commands for accounts, through cuts and elections, over both protocols"),
+        ("deploy", "days of a service with dead letters, through bad deploys and graceful stops"),
         ("elect", "short days of elections, over both protocols"),
         ("listen", "days of listeners"),
         ("proxy", "days behind a proxy, whose server restarts, freezes, is upgraded or is restored"),

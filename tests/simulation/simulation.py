@@ -16,7 +16,7 @@ must recover in time, and by checks against the node's events. All of it runs in
 | `trace`, `day` | the log of a run; running a day of any kind, and its report |
 | `clusters`, `listening`, `disk` | days of a cluster, of listeners, and of a node with a file |
 | `elections`, `election_ledger` | short days on which several writers share a stream while the master changes |
-| `recreations` | days on which soft-deleted streams are recreated |
+| `recreations`, `deploys` | days on which soft-deleted streams are recreated, and days of a service with dead letters |
 | `erasing` | hard deletes and scavenges for the days of clusters and of a proxy |
 | `planting`, `bugs_*`, `seeds`, `pinning`, `situations` | planted bugs, and the seeds that find them |
 

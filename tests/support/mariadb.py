@@ -14,6 +14,7 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from tests.support.postgres import PASSWORD, TIMEOUT, free_port
+from tests.support.reaper import tie_to_this_process
 
 
 class MariaDb:
@@ -60,6 +61,7 @@ class MariaDb:
             with (self._folder / "log").open("a") as log:
                 command = [self._program, *self._options, *place, "--skip-name-resolve", *options]
                 self._process = subprocess.Popen(command, stdout=log, stderr=log)
+                tie_to_this_process(self._process)
         deadline = time.monotonic() + TIMEOUT
         while time.monotonic() < deadline:
             with suppress(Exception):

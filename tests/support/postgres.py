@@ -18,6 +18,7 @@ from typing import Any
 import psycopg
 import pytest
 
+from tests.support.reaper import children_of, tie_to_this_process
 from tests.support.systems import WINDOWS
 
 PASSWORD = "s3cret-of-the-tests"
@@ -82,6 +83,7 @@ class Postgres:
             if self._process is None or self._process.poll() is not None:
                 with (self._folder / "log").open("a") as log:
                     self._process = subprocess.Popen(command, cwd=self._folder, stdout=log, stderr=log, **AS_USER)
+                tie_to_this_process(self._process)
             time.sleep(0.05)
             if answers(self.dsn):
                 return
@@ -132,13 +134,6 @@ class Postgres:
                 os.kill(pid, number)
 
 
-def children_of(parent):
-    for path in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):
-            if int((path / "stat").read_text().rpartition(")")[2].split()[1]) == parent:
-                yield int(path.name)
-
-
 @contextmanager
 def running_postgres(*, fsync: bool = False) -> Iterator[Postgres]:
     # Not pytest's folder, which another user cannot enter.
@@ -169,6 +164,7 @@ def running_pgbouncer(server, mode, **settings):
         if AS_USER:
             os.chown(name, AS_USER["user"], AS_USER["group"])
         with subprocess.Popen([program, "ini"], cwd=name, stdout=log, stderr=log, **AS_USER) as process:
+            tie_to_this_process(process)
             try:
                 deadline = time.monotonic() + TIMEOUT
                 while not answers(dsn):

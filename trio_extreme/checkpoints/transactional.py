@@ -21,6 +21,10 @@ class CommitRejected(CheckpointError):
     """A deferred constraint has failed at the commit. The driver's error is the cause."""
 
 
+class TransactionAborted(CheckpointError):
+    """A handler has returned although one of its statements had failed, so nothing can be committed."""
+
+
 class AfterCommitError(CheckpointError):
     """The transaction is committed, and a function that was to run after it has raised the cause."""
 

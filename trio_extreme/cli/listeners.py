@@ -122,8 +122,17 @@ async def _act(database: Database, action: str, name: str, events: Sequence[str]
             else:
                 await request_retry(session, entries if events else None)
                 count, result = len(entries), "retry requested"
+                _report_gone(entries)
     keys = {"listener": name, "result": result, "entries": count}
     await report_change(keys, f"{counted(count, 'dead letter')} of {name}: {result}")
+
+
+def _report_gone(entries: Sequence[DeadLetterEntry]) -> None:
+    if gone := [entry for entry in entries if entry.is_gone]:
+        notice(
+            f"marked as gone, and never retried: {counted(len(gone), 'dead letter')}, such as {_event_of(gone[0])}. If "
+            "the server has such an event, the read model lacks it and needs a rebuild"
+        )
 
 
 async def _find(database: Database, name: str, events: Sequence[str]) -> list[DeadLetterEntry]:

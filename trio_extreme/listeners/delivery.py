@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 import trio
 
 from trio_extreme.checkpoints.drivers.callers import find_caller
+from trio_extreme.checkpoints.transactional import TransactionAborted
 from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.error_handling import Append, GuardedHandler
 from trio_extreme.listeners.handlers import STOP, InTurn, UnusableHandler
@@ -29,7 +30,6 @@ MAX_CONCURRENCY = 10_000
 class CheckpointedHandler(GuardedHandler):
     """The handler of a listener with a checkpoint. After an event that counts as not handled, no other may follow."""
 
-    _not_of_event = (CheckpointError, UnusableHandler)
     # With mode="read" the connection stays on a follower node, and would never get to the leader.
     _waits_for_leader = False
 
@@ -57,14 +57,21 @@ class CheckpointedHandler(GuardedHandler):
         try:
             with self._waits.of(self._handling, batch):
                 return await call(batch) is not STOP
-        except self._not_of_event as error:
-            self._note_if_transient(batch, error)
-            raise
-        except Exception as error:  # noqa: BLE001 - the caller handles the event again
+        except Exception as error:
+            # After an aborted transaction, smaller batches show which event it was, whatever the policy is.
+            if not self._is_of_event(error) and not isinstance(error, TransactionAborted):
+                self._note_if_transient(batch, error)
+                raise
             self.run.note_failed_call(error)
             return False
         finally:
             del self._unfinished[call]
+
+    def _is_of_event(self, error: Exception) -> bool:
+        if isinstance(error, TransactionAborted):
+            # Any other policy could lose the event for a mistake that one deploy can fix.
+            return self._add_dead_letter is not None
+        return not isinstance(error, CheckpointError | UnusableHandler)
 
     async def _wait(self, seconds: float) -> None:
         """Wait, unless the stop signal is set, and store the checkpoint if its deadline passes meanwhile."""

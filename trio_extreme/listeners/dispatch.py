@@ -1,7 +1,7 @@
 """Builds the chain through which the events of one run reach the handler.
 
 From the outside in: the dead-letter queues wait for room, the delivery chooses the next events, `CheckpointedHandler`
-applies `on_error`, the progress opens a transaction, and the queues take the events of blocked keys.
+applies `on_error`, the queues take the events of blocked keys, and the progress opens a transaction.
 """
 
 from __future__ import annotations
@@ -103,6 +103,4 @@ class Dispatcher:
 
     def _transact(self, handle: _Handle, given: Any) -> Awaitable[object]:
         assert isinstance(self._progress, TransactionalProgress)
-        if self.queues is not None:
-            handle = partial(self.queues.handle_or_add, handle)
-        return self._progress.handle(handle, given)
+        return self._progress.handle(handle, given) if self.queues is None else self.queues.transact(handle, given)

@@ -33,8 +33,6 @@ Append = Callable[[str, NewEvent], Awaitable[object]]
 class GuardedHandler:
     """A handler with its policy for errors."""
 
-    #: The errors that are not the event's fault, so that `on_error` does not apply.
-    _not_of_event: tuple[type[Exception], ...] = (UnusableHandler,)
     #: Whether parking waits while the server says that it is not the leader.
     _waits_for_leader = True
     #: The words with which the log describes the wait for a handler.
@@ -84,10 +82,10 @@ class GuardedHandler:
             while True:
                 try:
                     outcome = await (self.call(given) if attempt is None else attempt())
-                except self._not_of_event as error:
-                    self._note_if_transient(given, error)
-                    raise
-                except Exception as error:  # noqa: BLE001 - it is raised again unless `on_error` says otherwise
+                except Exception as error:
+                    if not self._is_of_event(error):
+                        self._note_if_transient(given, error)
+                        raise
                     failure = error
                     policy = self._note_failure(given, error, retries)
                     if not isinstance(policy, Retry):
@@ -117,6 +115,10 @@ class GuardedHandler:
     def stop(self) -> None:
         """End the listener after its current events."""
         self.stop_signal.set_final()
+
+    def _is_of_event(self, error: Exception) -> bool:
+        """Return whether an error is the event's fault, so that `on_error` applies."""
+        return not isinstance(error, UnusableHandler)
 
     def _note_if_transient(self, given: Any, error: Exception) -> None:
         if isinstance(error, DatabaseUnavailable):

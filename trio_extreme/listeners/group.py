@@ -9,6 +9,7 @@ from typing import Any
 
 import trio
 
+from trio_extreme.checkpoints.sql.errors import text_of
 from trio_extreme.client.connection import Connection
 from trio_extreme.client.validation import check_connection
 from trio_extreme.errors import InvalidArgument, TooManyConsumers, TrioExtremeError, refuse
@@ -286,4 +287,4 @@ class _GroupHandler(GuardedHandler):
 
 def _reason(error: Exception) -> str:
     """Return the text that the server stores with a parked event."""
-    return f"{type(error).__name__}: {error}"[:MAX_REASON].encode(errors="backslashreplace").decode()
+    return f"{type(error).__name__}: {text_of(error)}"[:MAX_REASON].encode(errors="backslashreplace").decode()

@@ -118,7 +118,7 @@ class Backlog:
         self.count = known
         if known.epoch == epoch:
             return known
-        first = await self._source.read_at(positions[0], require_master=False) if positions else None
+        first = await self._source.read_at(positions[0]) if positions else None
         if first is None and positions:
             # The event was scavenged, and so may be others.
             return _Count(None, checkpoint, handled, epoch, deque(), checkpoint)

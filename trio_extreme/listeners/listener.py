@@ -26,6 +26,7 @@ from trio_extreme.listeners.dead_letters.entries import (
     request_retry,
 )
 from trio_extreme.listeners.dead_letters.monitor import NEEDS_STORE, Monitor
+from trio_extreme.listeners.dead_letters.reading import report_found
 from trio_extreme.listeners.delivery import check_event_count
 from trio_extreme.listeners.handlers import Handler, check_handler, check_parameters
 from trio_extreme.listeners.namesakes import comparing_handlers
@@ -331,11 +332,14 @@ class Listener:
     async def retry_dead_letters(self, entries: Iterable[DeadLetterEntry] | None = None) -> None:
         """Request a retry of the keys of these entries, or of all. Each key starts with its oldest entry.
 
-        This returns when the request is stored. The replica that owns a key notices it within three seconds.
+        This returns when the request is stored. The replica that owns a key notices it within three seconds, or within
+        six if the queue has thousands of entries. An entry with `is_gone` is never retried. If the server has its event
+        all the same, this logs an ERROR, because the read model then needs a rebuild.
         """
         self._refuse_handler("retry_dead_letters()")
         chosen = None if entries is None else check_entries(entries)
-        await self._runner.monitor.intervene(partial(request_retry, entries=chosen))
+        gone = await self._runner.monitor.intervene(partial(request_retry, entries=chosen))
+        await report_found(self._source, self._runner.waits.who, gone)
 
     async def discard_dead_letters(self, entries: Iterable[DeadLetterEntry]) -> int:
         """Remove entries in one transaction, so that their events are never applied. Return how many were still there.

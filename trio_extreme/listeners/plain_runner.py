@@ -461,22 +461,24 @@ class PlainRunner(Runner):
                 self.lag.follow(None)
 
     async def _take_step(self, events: CatchUpSubscription[Any]) -> None:
-        """Retry the dead letters that are due. Then wait for events and deliver them, unless other work comes first."""
+        """Wait for events or for other work. Retry the dead letters that are due, and then deliver the events."""
         run = self.current
         deadline = self.progress.deadline
-        if self._queues is not None:
-            await self._queues.work()
-            if run.has_all_stored:
-                deadline = min(self._queues.due, self.monitor.poll_at)
+        if self._queues is not None and run.has_all_stored:
+            deadline = min(self._queues.due, self.monitor.poll_at)
         items: Sequence[Any] = ()
         self.lag.start_receiving()
         with run.wakeup.until(deadline):
             items = await (events.next_list_with_notices() if run.has_all_stored else self._read(events))
         self.lag.stop_receiving()
+        # `CaughtUp` follows `StreamMissing`, and must come before any event that is appended after the start.
+        if items and not isinstance(items[0], StreamMissing):
+            run.report_started()
+        if items and not isinstance(items[0], Notice):
+            self.lag.receive(items, is_live=run.has_all_stored)
+        if self._queues is not None and run.has_started:
+            await self._queues.work()
         if items:
-            # `CaughtUp` follows `StreamMissing`, and must come before any event that is appended after the start.
-            if not isinstance(items[0], StreamMissing):
-                run.report_started()
             await self._receive(items)
         elif not run.stop_signal.is_set and trio.current_time() >= self.progress.deadline:
             await self.progress.store()
@@ -499,7 +501,6 @@ class PlainRunner(Runner):
         """Deliver some events, or act on a notice."""
         notice = items[0]
         if not isinstance(notice, Notice):
-            self.lag.receive(items, is_live=self.current.has_all_stored)
             if self._resets.is_needed:
                 await self._resets.check(items, self.progress.checkpoint)
             await self._dispatcher.deliver(items)

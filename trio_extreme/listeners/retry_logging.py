@@ -107,6 +107,24 @@ class Retries:
         logger.warning(msg, self._waits.who, describe(given), type(error).__name__, cause)
 
 
+class Tracebacks:
+    """Logs the tracebacks of dead letters: the first, each new cause, and then with decreasing frequency."""
+
+    def __init__(self, who: str) -> None:
+        self._who = who
+        self._series: _Series | None = None
+
+    def note(self, event: object, error: Exception) -> None:
+        cause = _traceback(error)
+        if self._series is None:
+            self._series = _Series(cause)
+        elif not self._series.is_to_be_logged(cause):
+            return
+        logger.warning(
+            "%s has the dead letter %s, whose handler raised %s\n%s", self._who, event, type(error).__name__, cause
+        )
+
+
 def _traceback(error: BaseException) -> str:
     """Return the traceback of an error and its causes, without their texts, which may quote the event's data."""
     parts: list[str] = []

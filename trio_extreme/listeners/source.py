@@ -158,29 +158,38 @@ class Source:
                     break
         return True
 
-    async def read_at(self, checkpoint: int | Position, *, require_master: bool) -> Event | None:
-        """Return the event with this checkpoint as the subscription has delivered it, or None if it is gone."""
-        options: dict[str, Any] = {"resolve_links": self.resolves_links, "require_master": require_master}
+    async def read_at(self, checkpoint: int | Position) -> Event | None:
+        """Return the event with this checkpoint as the subscription has delivered it, or None if it is not there."""
         if not isinstance(checkpoint, Position):
-            return await self.read_record(self.stream, checkpoint, **options)
-        reader = self.conn.read_all(start=checkpoint, count=1, credentials=self._credentials, **options)
+            return await self.read_record(self.stream, checkpoint, resolve_links=self.resolves_links)
+        reader = self.conn.read_all(
+            start=checkpoint, count=1, resolve_links=self.resolves_links, credentials=self._credentials
+        )
         found = [event async for event in reader if event.position == checkpoint]
         return found[0] if found else None
 
-    async def read_record(
-        self, stream: str, number: int, *, resolve_links: bool = False, require_master: bool = False
-    ) -> Event | None:
-        """Return an event of any stream, or None if it is gone."""
+    async def read_record(self, stream: str, number: int, *, resolve_links: bool = False) -> Event | None:
+        """Return an event of any stream, or None if it is not there."""
         try:
             return await self.conn.read_event(
-                stream,
-                number,
-                resolve_links=resolve_links,
-                require_master=require_master,
-                credentials=self._credentials,
+                stream, number, resolve_links=resolve_links, credentials=self._credentials
             )
         except (EventNotFound, StreamNotFound, StreamDeleted):
             return None
+
+    async def log_has_passed(self, position: Position) -> bool:
+        return await self.conn.head(credentials=self._credentials) > position
+
+    async def stream_has_passed(self, stream: str, number: int) -> bool:
+        """Return whether a stream has reached an event number, or has a tombstone or a truncation that covers it."""
+        try:
+            last = await self.conn.last_number(stream, credentials=self._credentials)
+            if last is not None and last >= number:
+                return True
+            metadata = await self.conn.get_metadata(stream, credentials=self._credentials)
+        except StreamDeleted:
+            return True
+        return (metadata.truncate_before or 0) > number
 
     async def find_end(self, who: str) -> int | Position:
         """Return the checkpoint of the last event. `who` waits for a server that is offline."""

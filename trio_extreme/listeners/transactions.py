@@ -17,6 +17,7 @@ from trio_extreme.checkpoints.transactional import (
     CommitRejected,
     RollBack,
     StalePlan,
+    TransactionAborted,
     TransactionalCheckpoints,
 )
 from trio_extreme.errors import CheckpointError
@@ -225,6 +226,9 @@ class TransactionalProgress(Progress):
 
         `handled` is the event or list of a failed commit, or None if the transaction has failed before the commit.
         """
+        subject = describe(handled[0] if isinstance(handled, list) and len(handled) == 1 else handled)
+        if isinstance(error, TransactionAborted) and handled is not None:
+            raise TransactionAborted(f"{subject} was not handled: {error}") from error.__cause__
         if isinstance(error, CommitRejected) and handled is not None:
             error = cast("Exception", error.__cause__)
         elif isinstance(error, CheckpointError):
@@ -237,8 +241,7 @@ class TransactionalProgress(Progress):
                 # The event is not at fault, and only a `CheckpointError` bypasses `on_error`.
                 msg = f"checkpoint {self.name!r} of {self._store}: the transaction failed with {type(error).__name__}"
                 raise CheckpointError(msg) from error
-        is_single = isinstance(handled, list) and len(handled) == 1
-        error.add_note(f"the commit of {describe(handled[0] if is_single else handled)} has failed")
+        error.add_note(f"the commit of {subject} has failed")
         raise error from error.__cause__
 
 

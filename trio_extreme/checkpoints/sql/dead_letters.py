@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from trio_extreme.checkpoints.sql.session import Session
-from trio_extreme.checkpoints.sql.statements import Result
+from trio_extreme.checkpoints.sql.statements import SQLITE, Result
 from trio_extreme.model.values import Position
 
 DEAD_LETTERS: Final = "trio_extreme_dead_letters"
@@ -38,6 +38,10 @@ _IN_PARTITION = " AND mod(CAST(key_hash AS numeric), CAST(%s AS integer)) = CAST
 _DELETE = "DELETE FROM {table} AS entry WHERE listener = %s"
 _UPDATE = "UPDATE {table} SET error = %s, is_gone = %s WHERE listener = %s"
 _REQUEST = "UPDATE {table} AS entry SET requests = requests + 1 WHERE listener = %s"
+_UNLESS_LOCKED = """ AND (key_hash, checkpoint, prepare_position) IN (
+    SELECT key_hash, checkpoint, prepare_position FROM {table} AS entry WHERE listener = %s{conditions}
+    FOR UPDATE SKIP LOCKED
+)"""
 _SUMMARY = "SELECT count(*), min(added), max(added), sum(requests) FROM {table} WHERE listener = %s"
 
 _IN_STREAM = -1
@@ -148,9 +152,14 @@ class DeadLetterTable:
         await self._session.execute(sql, row.error, int(row.is_gone), *where)
 
     async def request_retry(self, key: int | None) -> None:
-        """Record a request at the head of one queue, or of all."""
-        sql = _REQUEST + _IS_HEAD
-        await (self._run(sql) if key is None else self._run(sql + _OF_KEY, str(key)))
+        """Record a request at the head of one queue, or of all. A head that is being retried needs none."""
+        conditions = _IS_HEAD if key is None else _IS_HEAD + _OF_KEY
+        parameters = () if key is None else (str(key),)
+        if self._session.statements is SQLITE:
+            await self._run(_REQUEST + conditions, *parameters)
+            return
+        # Waiting for a retry that hangs would keep the heads of all other keys locked.
+        await self._run(_REQUEST + _UNLESS_LOCKED.replace("{conditions}", conditions), self._session.name, *parameters)
 
     async def _select(self, rest: str, *parameters: object) -> list[Row]:
         return [_row_of(*values) for values in (await self._run(_SELECT + rest, *parameters)).rows]

@@ -17,6 +17,7 @@ from trio_extreme.checkpoints.sql.postgres.tables import Memory
 from trio_extreme.checkpoints.sql.session import OWN_TRANSACTION, Session
 from trio_extreme.checkpoints.sql.statements import BY_DIALECT, MYSQL, MYSQL_NAME_AS_HEX, OTHER, Result
 from trio_extreme.checkpoints.sql.watchdog import cut_if_silent
+from trio_extreme.checkpoints.transactional import TransactionAborted
 from trio_extreme.errors import CheckpointError
 from trio_extreme.net.nursery import open_plain_nursery
 
@@ -169,10 +170,10 @@ class DriverSession(Session):
         self._refuse_ended(status)
         if status is Status.FAILED:
             # COMMIT would roll back, and report success.
-            raise CheckpointError(
+            raise TransactionAborted(
                 f"the handler of {self.name!r} returned after a statement had failed or was cancelled, so its "
                 "transaction cannot be committed: let the error propagate, or roll back to a savepoint"
-            )
+            ) from self._obstacle
         if not self._has_kept_move():
             raise DatabaseUnavailable(f"{self.connection.database.title} has rolled the transaction back")
         self.connection.commit()

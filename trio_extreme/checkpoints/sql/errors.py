@@ -158,11 +158,11 @@ def _classify_postgres(error: BaseException) -> Cause:
 def _has_raced(error: BaseException, code: str) -> bool:
     """Return whether a migration or a heartbeat has interfered with a statement. No code of its own says so."""
     if not code:
-        return _package(error) == "asyncpg" and _OF_ASYNCPG.match(str(error)) is not None
+        return _package(error) == "asyncpg" and _OF_ASYNCPG.match(text_of(error)) is not None
     if code == "0A000":
         # "cached plan must not change result type" shares its code with all features that are not supported.
         return _source_function(error) == "RevalidateCachedQuery"
-    return code == "XX000" and _RACE_WITH_DDL.match(str(error)) is not None
+    return code == "XX000" and _RACE_WITH_DDL.match(text_of(error)) is not None
 
 
 def _classify_mysql(error: BaseException) -> Cause:
@@ -184,7 +184,7 @@ def _mysql_number(error: BaseException) -> int:
 
 def _classify_sqlite(error: BaseException) -> Cause:
     # Not by its class: SQLite's OperationalError also stands for a missing table.
-    if sqlite_code_of(error) in _SQLITE_FILE_FAILED or "same thread" in str(error):
+    if sqlite_code_of(error) in _SQLITE_FILE_FAILED or "same thread" in text_of(error):
         return Cause.PERMANENT
     return Cause.OUTAGE if sqlite_code_of(error) in _SQLITE_LOCKED else Cause.STATEMENT
 
@@ -214,10 +214,18 @@ def sqlite_code_of(error: BaseException) -> int:
     return getattr(error, "sqlite_errorcode", 0) & 0xFF
 
 
+def text_of(error: BaseException) -> str:
+    """Return an error's message, or "" if the error cannot be printed. A handler can raise any object."""
+    try:
+        return str(error)
+    except Exception:  # noqa: BLE001 - `__str__` is the user's code
+        return ""
+
+
 def first_line(error: BaseException) -> str:
     """Return an error's message without the details, which may quote the data of events."""
     error = unwrap(error)
-    return str(error).partition("\n")[0] or type(error).__name__
+    return text_of(error).partition("\n")[0] or type(error).__name__
 
 
 def is_operational(error: BaseException) -> bool:

@@ -49,12 +49,16 @@ async def list_entries(session: Session) -> list[DeadLetterEntry]:
     return [entry_of(row) for row in await table.rows()] if await table.exists() else []
 
 
-async def request_retry(session: Session, entries: list[DeadLetterEntry] | None) -> None:
+async def request_retry(session: Session, entries: list[DeadLetterEntry] | None) -> list[Row]:
+    """Request a retry of the keys of these entries, or of all. Return their rows that are gone, and so not retried."""
     table = DeadLetterTable(session)
-    if await table.exists():
-        for key in [None] if entries is None else {entry.key_hash for entry in entries}:
-            async with session.open_transaction(None):
-                await table.request_retry(key)
+    if not await table.exists():
+        return []
+    keys = None if entries is None else {entry.key_hash for entry in entries}
+    for key in [None] if keys is None else keys:
+        async with session.open_transaction(None):
+            await table.request_retry(key)
+    return [row for row in await table.rows() if row.is_gone and (keys is None or row.key in keys)]
 
 
 async def discard(session: Session, entries: list[DeadLetterEntry]) -> int:

@@ -38,6 +38,9 @@ _POLL_INTERVAL = 2.0
 _AFTER_CHANGE = 0.25
 """Seconds until the next poll, after this replica has changed the table."""
 
+_ROWS_PER_SECOND = 2000
+"""A poll reads every entry, so the polls of a long queue are further apart: they read at most this many per second."""
+
 _OTHER_REMEDIES = "; or else discard them, or call rebuild(), on a listener that is not started"
 
 
@@ -62,7 +65,8 @@ class Monitor:
         self.observers: set[Callable[[Mapping[int, Row]], None]] = set()
         self._name = name
         self._who = f"listener {name!r}"
-        self._polled: Summary | None = None
+        # The totals that the next poll finds unless another replica or an operator has changed the table.
+        self._expected: Summary | None = None
         self._not_empty: Reminder | None = None
         self._full: Reminder | None = None
 
@@ -133,14 +137,19 @@ class Monitor:
         """Look for changes by other replicas, if that is due."""
         if not self.has_policy or trio.current_time() < self.poll_at:
             return
-        self.poll_at = trio.current_time() + _POLL_INTERVAL
+        self.poll_at = self._time_of_poll(_POLL_INTERVAL)
         table = DeadLetterTable(session)
         summary = await self._read_summary(table)
         if not self.observers:
             return
-        if summary != self._polled:
-            heads = {row.key: row for row in await table.heads()}
-            self._polled = summary
+        is_foreign_change = self._expected is None or _marks_of(summary) != _marks_of(self._expected)
+        self._expected = summary
+        if is_foreign_change:
+            try:
+                heads = {row.key: row for row in await table.heads()}
+            except BaseException:
+                self._expected = None
+                raise
             for observer in self.observers:
                 observer(heads)
         if not summary.entries:
@@ -153,23 +162,32 @@ class Monitor:
             logger.warning(msg, self._who, summary.entries, self.oldest_seconds)
 
     async def add(self, session: Session, rows: list[Row]) -> None:
-        """Add entries in the open transaction. Raises `QueueFull`."""
+        """Add entries in the open transaction. Call `note_added` after its commit. Raises `QueueFull`."""
         table = DeadLetterTable(session)
-        summary = await self._read_summary(table)
+        if self.is_full:
+            # The total is an estimate between two polls.
+            await self._read_summary(table)
         if self.is_full:
             raise QueueFull(
-                f"the dead-letter queue of {self._who} is full ({summary.entries:,} entries), so it does not advance. "
+                f"the dead-letter queue of {self._who} is full ({self.entries:,} entries), so it does not advance. "
                 "It keeps retrying: deploy a handler that accepts these events, or discard entries"
             )
         await table.add(rows)
-        self._note(summary._replace(entries=summary.entries + len(rows), oldest=summary.oldest or rows[0].added))
 
-    def note_removed(self, reads_before: int) -> None:
+    def note_added(self, rows: list[Row]) -> None:
+        """Count the entries that a transaction has committed."""
+        if self._expected is not None:
+            self._expected = _with(self._expected, rows)
+        if self.summary is not None:
+            self._note(_with(self.summary, rows))
+
+    def note_removed(self, row: Row, reads_before: int) -> None:
         """Subtract the entry that a transaction has removed. `reads_before` is `reads` from before its commit."""
+        if self._expected is not None:
+            self._expected = _without(self._expected, row)
         if self.summary is not None:
             # A later read may have seen the commit. Subtracting again could report 0 while an entry is left.
-            removed = 1 if self.reads == reads_before else 0
-            self._note(self.summary._replace(entries=max(0, self.summary.entries - removed)))
+            self._note(_without(self.summary, row) if self.reads == reads_before else self.summary)
 
     def note_cleared(self) -> None:
         if self.summary is not None:
@@ -188,4 +206,22 @@ class Monitor:
 
     def _note(self, estimate: Summary) -> None:
         self.summary = estimate
-        self.poll_at = min(self.poll_at, trio.current_time() + _AFTER_CHANGE)
+        self.poll_at = min(self.poll_at, self._time_of_poll(_AFTER_CHANGE))
+
+    def _time_of_poll(self, seconds: float) -> float:
+        return trio.current_time() + max(seconds, (self.entries or 0) / _ROWS_PER_SECOND)
+
+
+def _with(summary: Summary, rows: list[Row]) -> Summary:
+    return summary._replace(
+        entries=summary.entries + len(rows), oldest=summary.oldest or rows[0].added, newest=rows[-1].added
+    )
+
+
+def _without(summary: Summary, row: Row) -> Summary:
+    return summary._replace(entries=max(0, summary.entries - 1), requests=(summary.requests or 0) - row.requests)
+
+
+def _marks_of(summary: Summary) -> tuple[int, float | None, int]:
+    """Return the totals of which at least one changes with each new entry, each removal and each request."""
+    return summary.entries, summary.newest, summary.requests or 0

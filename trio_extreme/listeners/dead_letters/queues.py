@@ -1,32 +1,39 @@
-"""The queues of the keys of one partition, or of a listener without partitions. All of it runs in that one's task.
+"""The queues of the keys of one partition, or of a listener without partitions. Its task adds and retries the entries.
 
 Rule 1: an entry is added in the transaction that moves the checkpoint past its event.
-Rule 2: every key with a head is in `_blocked`, and its events are added behind that head. Whoever else adds an entry
-moves the checkpoint, so the keys are loaded after each load of the checkpoint. A key too many only delays an event.
+Rule 2: every key with a head is in the schedule, and its events are added behind that head. Any other replica that adds
+an entry also moves the checkpoint, so the keys are loaded after each load of the checkpoint. An extra key in the
+schedule is harmless: it only delays that key's events.
 Rule 3: a retry locks the checkpoint, deletes the head, and calls the handler in one transaction. It rolls back unless
 it has deleted the very row whose event it has read.
+Rule 4: after a start or a takeover, retries go before new events for as long as they succeed. Later retries take turns
+with new events. After any failed retry, new events get as much time as the retries have had.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from dataclasses import dataclass
+from contextlib import AbstractContextManager, contextmanager
+from functools import partial
 from math import inf
 from time import time
 from typing import Any, NamedTuple
 
 import trio
 
+from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable, Row
 from trio_extreme.checkpoints.sql.session import Session, session_in
+from trio_extreme.checkpoints.transactional import TransactionAborted
 from trio_extreme.errors import CheckpointError, TrioExtremeError
 from trio_extreme.listeners.dead_letters.monitor import LOOKING, Monitor, QueueFull
 from trio_extreme.listeners.dead_letters.reading import read_again
+from trio_extreme.listeners.dead_letters.schedule import FIRST_DELAY, BlockedKey, Schedule
 from trio_extreme.listeners.handlers import STOP, UnusableHandler, call_handler
 from trio_extreme.listeners.partitions.layouts import hash_of
 from trio_extreme.listeners.progress import is_before
+from trio_extreme.listeners.retry_logging import Outage, Tracebacks
 from trio_extreme.listeners.run import CheckpointedRun
 from trio_extreme.listeners.source import Source
 from trio_extreme.listeners.transactions import TransactionalProgress
@@ -40,17 +47,14 @@ logger = logging.getLogger("trio_extreme.listeners")
 _Handle = Callable[..., Awaitable[object]]
 _Deliver = Callable[[Sequence[Event]], Awaitable[None]]
 
-_FIRST_DELAY = 1.0
-"""Seconds until the first retry of a key. The delay doubles with each failure."""
-
-_LONGEST_DELAY = 300.0
-"""The most seconds between two retries of a key."""
-
 _ROUND = 0.25
-"""Seconds after which no further key is retried, so that new events are handled in between."""
+"""Seconds after which no further entry is retried, so that new events are handled in between."""
 
-_LONGEST_BREAK = 1.0
-"""New events get as much time as the last round has taken, up to this many seconds."""
+_SHORTEST_BREAK = 0.002
+"""Seconds that new events get at least. A wait whose deadline has passed would not even take buffered events."""
+
+_LONGEST_BREAK = 5.0
+"""Seconds that new events get at most, before the next retry."""
 
 _FULL_INTERVAL = 0.25
 """Seconds between two checks of whether a full queue has room again."""
@@ -59,23 +63,17 @@ _LONGEST_FULL_DELAY = 30.0
 """The most seconds between two attempts at an event that does not fit into the queue. Its handler may succeed now."""
 
 
+class _NoResponse(Exception):
+    """The server has not sent the event of an entry. That says nothing about the entry, so it is not stored."""
+
+
 class _HeadChanged(CheckpointError):
     """Another transaction has removed the entry that was to be retried."""
 
 
-@dataclass(slots=True)
-class _Schedule:
-    """When the queue of a key is retried."""
-
-    due: float = -inf
-    failures: int = 0
-    #: The checkpoint and the number of requests of the head that was tried last.
-    tried: tuple[Any, int] | None = None
-
-    def postpone(self, head: Row) -> None:
-        self.due = trio.current_time() + next(backoff(_FIRST_DELAY, _LONGEST_DELAY, skip=self.failures))
-        self.failures = self.failures + 1
-        self.tried = (head.checkpoint, head.requests)
+@contextmanager
+def _without_limit() -> Iterator[bool]:
+    yield True
 
 
 class KeyRange(NamedTuple):
@@ -85,6 +83,8 @@ class KeyRange(NamedTuple):
     get_session: Callable[[], Session]
     partition: int = 0
     partitions: int = 1
+    #: Returns a context manager that yields whether a retry that will probably fail may have a connection now.
+    try_retry_slot: Callable[[], AbstractContextManager[bool]] = _without_limit
 
 
 class KeyQueues:
@@ -101,8 +101,6 @@ class KeyQueues:
         takes_lists: bool,
         decode_retries: DecodeRetries,
     ) -> None:
-        #: The time at which `work` has a key to retry.
-        self.due = inf
         self._run = run
         self._progress = run.progress
         self._monitor = monitor
@@ -111,9 +109,25 @@ class KeyQueues:
         self._handle = handle
         self._takes_lists = takes_lists
         self._decode_retries = decode_retries
-        self._blocked: dict[int, _Schedule] = {}
+        self._schedule = Schedule()
+        self._tracebacks = Tracebacks(run.waits.who)
+        self._outage = Outage(run.waits.who, "the server to send a dead letter's event")
+        self._break_ends = -inf
+        # Seconds that new events get after the next load, because a retry has ended with the loss of the database.
+        self._owed_break = 0.0
+        self._has_last_retry_failed = False
         # The event whose entry is being added or retried.
         self._unfinished: Event | None = None
+
+    @property
+    def due(self) -> float:
+        """The time at which `work` has an entry to retry."""
+        due = max(self._schedule.next_due, self._break_ends)
+        key = self._schedule.first()
+        # An inherited key waits for the server, so that events which have already arrived do not overtake it.
+        if self._source.conn.is_connected or (key is not None and key.is_inherited):
+            return due
+        return max(due, trio.current_time() + FIRST_DELAY)
 
     def count_unfinished(self) -> int:
         return 0 if self._unfinished is None else 1
@@ -135,20 +149,23 @@ class KeyQueues:
         rows = await DeadLetterTable(self._keys.get_session()).rows(self._keys.partition, self._keys.partitions)
         if ahead := [row for row in rows if is_before(checkpoint, row.checkpoint)]:
             await self._remove_ahead(ahead)
-        keys = (row.key for row in rows[: len(rows) - len(ahead)] if not row.is_gone)
-        # Known keys keep their schedules, because a retry that times out causes a reload and must not come first again.
-        self._blocked = {key: self._blocked.get(key) or _Schedule() for key in keys}
-        self.due = self._earliest()
+        heads: dict[int, Row] = {}
+        for row in rows[: len(rows) - len(ahead)]:
+            if not row.is_gone:
+                heads.setdefault(row.key, row)
+        self._schedule.load(heads)
+        self._break_ends = trio.current_time() + self._owed_break
+        self._owed_break = 0.0
         self._monitor.observers.add(self._note_heads)
 
     def release(self) -> None:
         """Forget the keys, because another replica owns them."""
-        self.note_cleared()
+        self._schedule.release()
         self._monitor.observers.discard(self._note_heads)
 
     def note_cleared(self) -> None:
-        self._blocked = {}
-        self.due = inf
+        """Forget the keys after a rebuild. The task that rebuilds calls this."""
+        self._schedule.clear()
 
     async def _remove_ahead(self, rows: list[Row]) -> None:
         """Remove the entries of events that will come again, because the checkpoint was deleted or moved back."""
@@ -166,16 +183,9 @@ class KeyQueues:
         logger.warning(msg, progress.waits.who, len(rows))
 
     def _note_heads(self, heads: Mapping[int, Row]) -> None:
-        """Retry the keys for which that was requested, or whose head was discarded."""
-        for key, schedule in self._blocked.items():
-            head = heads.get(key)
-            if head is None or (head.checkpoint, head.requests) != schedule.tried:
-                schedule.due = -inf
-                self.due = min(self.due, trio.current_time())
-                self._run.wakeup.set()
-
-    def _earliest(self) -> float:
-        return min((schedule.due for schedule in self._blocked.values()), default=inf)
+        """Look at the heads after the table has changed. The task that has polled the table calls this."""
+        if self._schedule.hasten(heads):
+            self._run.wakeup.set()
 
     # --- new events
 
@@ -186,7 +196,7 @@ class KeyQueues:
         full = await self._try_deliver(deliver, events)
         while full is not None and not stop_signal.is_set:
             checkpoint = progress.checkpoint
-            delays = backoff(_FIRST_DELAY, _LONGEST_FULL_DELAY)
+            delays = backoff(FIRST_DELAY, _LONGEST_FULL_DELAY)
             events = [event for event in events if is_before(checkpoint, event.checkpoint)]
             with progress.waits.of("room in its dead-letter queue, at {}", events[0]):
                 while full is not None and not stop_signal.is_set and progress.checkpoint == checkpoint:
@@ -210,31 +220,41 @@ class KeyQueues:
             # The status must show the full queue, and not the error of a retry.
             self._run.note_error(full)
 
-    def handle_or_add(self, handle: _Handle, given: Any, db: object) -> Awaitable[object]:
-        """Add the events of blocked keys to their queues, and pass the other events to `handle`."""
-        return self._divide(handle, given, db) if self._blocked else handle(given, db)
+    def transact(self, handle: _Handle, given: Any) -> Awaitable[object]:
+        """In one transaction, add the events of blocked keys to their queues, and pass the others to `handle`."""
+        return self._divide(handle, given) if self._schedule.keys else self._progress.handle(handle, given)
 
-    async def _divide(self, handle: _Handle, given: Any, db: object) -> object:
+    async def _divide(self, handle: _Handle, given: Any) -> object:
         rows = []
         free = []
         for event in given if self._takes_lists else [given]:
-            if (key := hash_of(self._keys.key_of(event))) in self._blocked:
+            if (key := hash_of(self._keys.key_of(event))) in self._schedule.keys:
                 rows.append(self._row_of(event, key))
             else:
                 free.append(event)
         if not rows:
-            return await call_handler(handle, given, db)
-        await self._monitor.add(session_in(db), rows)
-        return await call_handler(handle, free, db) if free else None
+            return await self._progress.handle(handle, given)
+        return await self._add(rows, given, partial(call_handler, handle, free) if free else None)
 
     async def add_failed(self, event: Event, error: Exception) -> None:
         """Commit an entry for an event whose handler has failed, together with the event's checkpoint."""
         row = self._row_of(event, hash_of(self._keys.key_of(event)))._replace(error=type(error).__name__)
         with self._working_on(event, "its store to add {} to the dead-letter queue"):
-            await self._progress.handle(lambda _, db: self._monitor.add(session_in(db), [row]), event)
-        schedule = self._blocked.setdefault(row.key, _Schedule())
-        schedule.postpone(row)
-        self.due = min(self.due, schedule.due)
+            await self._add([row], event, None)
+        self._schedule.postpone(row)
+        self._tracebacks.note(event, error)
+
+    async def _add(self, rows: list[Row], given: Any, then: _Handle | None) -> object:
+        """Add rows, call `then(db)`, and move the checkpoint past `given`, in one transaction."""
+
+        async def add(_: object, db: object) -> object:
+            await self._monitor.add(session_in(db), rows)
+            return None if then is None else await then(db)
+
+        outcome = await self._progress.handle(add, given)
+        if outcome is not STOP:
+            self._monitor.note_added(rows)
+        return outcome
 
     def _row_of(self, event: Event, key: int) -> Row:
         # PostgreSQL cannot store that character.
@@ -244,58 +264,82 @@ class KeyQueues:
     # --- retries
 
     async def work(self) -> None:
-        """Poll the table and retry keys, as far as either is due. Call it between two transactions."""
-        with self._progress.waits.of(LOOKING):
-            await self._monitor.poll(self._keys.get_session())
+        """Poll the table and retry entries, as far as either is due. Call it between two transactions."""
+        if trio.current_time() >= self._monitor.poll_at:
+            with self._run.waits.of(LOOKING):
+                await self._monitor.poll(self._keys.get_session())
         began = trio.current_time()
-        if began < self.due:
-            return
-        has_server = self._source.conn.is_connected
-        for _, key in sorted((each.due, key) for key, each in self._blocked.items() if each.due <= began):
-            if not has_server or self._run.stop_signal.is_set or trio.current_time() > began + _ROUND:
-                break
-            has_server = await self._drain(key)
-        now = trio.current_time()
-        self.due = max(self._earliest(), now + (min(now - began, _LONGEST_BREAK) if has_server else _FIRST_DELAY))
+        waited_for: set[str] = set()
+        while trio.current_time() >= self.due and not self._run.stop_signal.is_set:
+            key = self._schedule.first()
+            assert key is not None
+            is_inherited = key.is_inherited
+            may_fail = key.failures or self._has_last_retry_failed
+            with self._keys.try_retry_slot() if may_fail else _without_limit() as has_slot:
+                if not has_slot:
+                    self._take_break(_ROUND)
+                    return
+                has_succeeded = await self._take_turn(key, waited_for)
+            seconds = trio.current_time() - began
+            if not has_succeeded or (seconds > _ROUND and not is_inherited):
+                self._take_break(seconds)
+                return
+            if is_inherited:
+                began = trio.current_time()
 
-    async def _drain(self, key: int) -> bool:
-        """Retry the entries of a key until one fails. Return False if the server did not answer."""
-        schedule = self._blocked[key]
-        stop_signal = self._run.stop_signal
+    def _take_break(self, seconds: float) -> None:
+        self._break_ends = trio.current_time() + min(max(seconds, _SHORTEST_BREAK), _LONGEST_BREAK)
+
+    async def _take_turn(self, key: BlockedKey, waited_for: set[str]) -> bool:
+        """Retry the head of a key, unless another key turns out to have an older one. Return False after a failure."""
+        with self._run.waits.of(LOOKING):
+            head = await DeadLetterTable(self._keys.get_session()).head(key.hash)
+        if head is None:
+            self._schedule.remove(key)
+            return True
+        self._schedule.make_due(key, head.checkpoint)
+        if self._schedule.first() is not key:
+            return True
+        began = trio.current_time()
+        try:
+            failure = await self._read_and_retry(head, key.failures, waited_for)
+        except DatabaseUnavailable:
+            self._schedule.postpone(head, has_lost_database=True)
+            self._owed_break = min(max(trio.current_time() - began, FIRST_DELAY), _LONGEST_BREAK)
+            self._has_last_retry_failed = True
+            raise
+        if isinstance(failure, _NoResponse) and not self._source.has_server:
+            # An outage of the server is no reason to let other keys go first.
+            await self._run.stop_signal.sleep(FIRST_DELAY)
+            return key.is_inherited
+        self._has_last_retry_failed = failure is not None
+        if failure is None:
+            self._schedule.note_success(key)
+            return True
+        self._schedule.postpone(head)
+        if not isinstance(failure, _NoResponse):
+            await self._store_failure(head, failure)
+        return False
+
+    async def _read_and_retry(self, head: Row, failures: int, waited_for: set[str]) -> Exception | None:
+        """Return the error of the read or of the handler, if there is one."""
         waits = self._run.waits
-        missing: set[str] = set()
-        while not stop_signal.is_set:
-            with waits.of(LOOKING):
-                head = await DeadLetterTable(self._keys.get_session()).head(key)
-            if head is None:
-                del self._blocked[key]
-                break
-            before = schedule.due, schedule.failures
-            # First, because a timeout of the database ends this call.
-            schedule.postpone(head)
-            try:
-                with stop_signal.waiting() as scope, waits.of("the server to send a dead letter's event"):
-                    event = await read_again(self._source, head, missing)
-            except UNAVAILABLE:
-                schedule.due, schedule.failures = before
-                return False
-            except TrioExtremeError as error:
-                self._run.note_error(error)
-                failure: Exception | None = error
-            else:
-                if scope.cancelled_caught:
-                    schedule.due, schedule.failures = before
-                    break
-                with self._decode_retries.attempt_of_dead_letter(
-                    schedule.failures - 1, has_failed=head.error is not None
-                ):
-                    failure = await (self._mark_gone(head) if event is None else self._retry(head, event))
-            if failure is not None:
-                await self._note_failure(head, failure)
-                break
-            schedule.due = -inf
-            schedule.failures = 0
-        return True
+        try:
+            with self._run.stop_signal.waiting() as scope, waits.of("the server to send a dead letter's event"):
+                event = await read_again(self._source, head, waited_for)
+        except UNAVAILABLE as error:
+            self._outage.note(error)
+            return _NoResponse()
+        except TrioExtremeError as error:
+            self._run.note_error(error)
+            return error
+        if scope.cancelled_caught:
+            return None
+        if event is None:
+            await self._mark_gone(head)
+            return None
+        with self._decode_retries.attempt_of_dead_letter(failures, has_failed=head.error is not None):
+            return await self._retry(head, event)
 
     async def _retry(self, head: Row, event: Event) -> Exception | None:
         """Handle the event of a head, and return the handler's error if it fails."""
@@ -304,19 +348,20 @@ class KeyQueues:
         try:
             with self._working_on(event, progress.handling):
                 outcome = await progress.handle_again(
-                    lambda given, db: self._remove_and_handle(head, given, db), [event] if self._takes_lists else event
+                    partial(self._remove_and_handle, head), [event] if self._takes_lists else event
                 )
         except _HeadChanged:
             return None
-        except (CheckpointError, UnusableHandler):
-            raise
-        except Exception as error:  # noqa: BLE001 - the entry stays
+        except Exception as error:
+            if isinstance(error, CheckpointError | UnusableHandler) and not isinstance(error, TransactionAborted):
+                raise
             self._run.note_failed_call(error)
+            self._tracebacks.note(event, error)
             return error
         if outcome is STOP:
             self._run.stop_signal.set_final()
         else:
-            self._monitor.note_removed(reads_before)
+            self._monitor.note_removed(head, reads_before)
             if head.error is not None:
                 logger.info("%s has handled its dead letter %r", progress.waits.who, event)
         return None
@@ -331,7 +376,7 @@ class KeyQueues:
         msg = "%s cannot retry its dead letter %s/%d, because the server no longer has it. Later events are not blocked"
         logger.error(msg, self._progress.waits.who, head.stream, head.number)
 
-    async def _note_failure(self, head: Row, error: Exception) -> None:
+    async def _store_failure(self, head: Row, error: Exception) -> None:
         if (name := type(error).__name__) != head.error and not is_of_undeclared_type(error):
             await self._update(head._replace(error=name))
             msg = "%s keeps its dead letter %s/%d, whose retry raised %s"

@@ -2,39 +2,77 @@
 
 from __future__ import annotations
 
+import logging
+from collections.abc import Iterable
+from contextlib import suppress
+
 import trio
 
 from trio_extreme.checkpoints.sql.dead_letters import Row
 from trio_extreme.errors import TrioExtremeError
 from trio_extreme.listeners.source import Source
 from trio_extreme.model.events import Event
+from trio_extreme.model.values import ALL
 from trio_extreme.operations.reading import RECREATION_TIMEOUT
+
+logger = logging.getLogger("trio_extreme.listeners")
 
 
 class OtherEvent(TrioExtremeError):
     """The server has another event where that of an entry was."""
 
 
-async def read_again(source: Source, row: Row, missing: set[str]) -> Event | None:
-    """Return the event of an entry, or None if the leader confirms that it is gone. Raises `OtherEvent`.
+class ServerBehind(TrioExtremeError):
+    """The server has not come as far as the event of an entry, so it cannot tell whether the event is gone."""
 
-    `missing` collects the streams that have lacked an event for a while since the entry was added.
+
+async def read_again(source: Source, row: Row, waited_for: set[str]) -> Event | None:
+    """Return the event of an entry, or None if it is gone. Raises `OtherEvent` and `ServerBehind`.
+
+    An event counts as gone only after a short wait. That wait is made once for each stream, which is then added to
+    `waited_for`.
     """
-    # A follower may not have it yet.
-    event = await _read(source, row, require_master=False) or await _read(source, row, require_master=True)
-    if event is None and row.stream not in missing:
+    if (event := await _read(source, row)) is not None:
+        return event
+    if not await _has_passed(source, row):
+        raise ServerBehind(
+            f"the server has not come as far as the dead letter {row.stream}/{row.number}: wait if the server is being "
+            "restored or lags behind its leader, or connect to the server that the event came from"
+        )
+    if row.stream not in waited_for:
         # The event may have just recreated its stream.
         await trio.sleep(RECREATION_TIMEOUT)
-        event = await _read(source, row, require_master=True)
-        missing.add(row.stream)
-    return event
+        waited_for.add(row.stream)
+    # A follower may have received the event since the first read.
+    return await _read(source, row)
 
 
-async def _read(source: Source, row: Row, *, require_master: bool) -> Event | None:
-    event = await source.read_at(row.checkpoint, require_master=require_master)
+async def report_found(source: Source, who: str, gone: Iterable[Row]) -> None:
+    """Log an ERROR if the server has the event of an entry that is marked as gone."""
+    for row in gone:
+        if not source.has_server:
+            return
+        with suppress(TrioExtremeError):
+            if await _read(source, row) is not None:
+                logger.error(
+                    "%s cannot retry its dead letter %s/%d, although the server has the event. The entry is marked as "
+                    "gone, so later events of its key may have been applied without it: the read model needs a rebuild",
+                    *(who, row.stream, row.number),
+                )
+                return
+
+
+async def _has_passed(source: Source, row: Row) -> bool:
+    if source.stream == ALL and not source.resolves_links:
+        return await source.log_has_passed(row.checkpoint)
+    return await source.stream_has_passed(row.stream, row.number)
+
+
+async def _read(source: Source, row: Row) -> Event | None:
+    event = await source.read_at(row.checkpoint)
     if event is None and source.resolves_links and (row.stream, row.number) != (source.stream, row.checkpoint):
         # The link is gone, as after the reset of a projection.
-        event = await source.read_record(row.stream, row.number, require_master=require_master)
+        event = await source.read_record(row.stream, row.number)
     if event is None or row.id in (str(event.id), str((event.link or event).id)):
         return event
     if not event.resolved and event.data == f"{row.number}@{row.stream}".encode():

@@ -102,7 +102,9 @@ class Worker:
         self.run.catch_up()
         self.progress.begin_run(options.on_error, self.run.note_error)
         self.stop_signal = self.run.stop_signal
-        keys = KeyRange(options.key_in(row.layout), lambda: row.main, row.number, row.layout.partitions)
+        keys = KeyRange(
+            options.key_in(row.layout), lambda: row.main, row.number, row.layout.partitions, row.pool.try_retry_slot
+        )
         self.dispatcher = Dispatcher(options, self.run, keys)
         self._queues = self.dispatcher.queues
         self._is_pinned = False

@@ -9,13 +9,14 @@ Rule 4: the pool has no task. A borrower sends the heartbeats of its own connect
 another listener. An idle connection gets none, and is closed before the server would end it.
 Rule 5: after a login was refused, the pool is smaller for a while, so that others can log in.
 Rule 6: if a new connection has to run all of `setup`, which can wait for any reader of its tables, one stays open.
+Rule 7: retries that will probably fail get a quarter of the pool, and a quarter of each listener's limit.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
+from contextlib import ExitStack, asynccontextmanager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from math import inf
 
@@ -35,6 +36,8 @@ _PATIENCE = 1.0
 """Seconds that a listener goes without any connection."""
 _REFUSAL_DELAY = 10.0
 _LONGEST_IDLE = 5.0
+
+_RETRY_SHARE = 0.25
 
 
 @dataclass
@@ -90,6 +93,10 @@ def using_pool(store: object, database: Database, limit: int | None) -> Iterator
             del pools[key]
 
 
+def _retry_slots(limit: float) -> trio.CapacityLimiter:
+    return trio.CapacityLimiter(inf if limit == inf else max(1, int(limit * _RETRY_SHARE)))
+
+
 class _Request:
     __slots__ = ("answered", "result", "since")
 
@@ -111,6 +118,7 @@ class Pool:
         #: The borrowers' keepers wait here while there is no connection.
         self.first_opened = trio.lowlevel.ParkingLot()
         self._limit = inf if limit is None else limit
+        self.retry_slots = _retry_slots(self._limit)
         self._reserved = 0
         # A lower limit, and the time at which it ends.
         self._cap = inf
@@ -219,6 +227,7 @@ class Borrower:
         self._pool = pool
         self._main = main
         self._on_refusal = on_refusal
+        self._retry_slots = _retry_slots(limit)
         self._returned_at = -inf
         # For each connection with a heartbeat under way, an event for its end.
         self._beating: dict[PostgresSession, trio.Event] = {}
@@ -260,6 +269,19 @@ class Borrower:
                 # Cancelling the heartbeat later could hit the transaction of another listener.
                 await self._end_heartbeat(session)  # noqa: ASYNC102 - it is shielded
             self._give_back(session, is_usable=is_usable and session.is_idle)
+
+    @contextmanager
+    def try_retry_slot(self) -> Iterator[bool]:
+        """Yield whether the current task may retry a dead letter that will probably fail. This never waits."""
+        limiters = (self._retry_slots, self._pool.retry_slots)
+        if not all(each.available_tokens for each in limiters):
+            yield False
+            return
+        with ExitStack() as stack:
+            for each in limiters:
+                each.acquire_nowait()
+                stack.callback(each.release_on_behalf_of, trio.lowlevel.current_task())
+            yield True
 
     async def _take(self) -> PostgresSession:
         request = _Request()

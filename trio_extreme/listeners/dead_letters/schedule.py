@@ -1,0 +1,131 @@
+"""Decides which dead letter is retried next: of the keys that are due, the one with the oldest head."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from heapq import heappop, heappush
+from math import inf
+from typing import Any
+
+import trio
+
+from trio_extreme.checkpoints.sql.dead_letters import Row
+from trio_extreme.model.backoff import backoff
+
+FIRST_DELAY = 1.0
+"""Seconds until the first retry of a key. The delay doubles with each failure."""
+
+_LONGEST_DELAY = 300.0
+"""The most seconds between two retries of a key."""
+
+_NOW = -inf
+
+
+@dataclass(slots=True, eq=False)
+class BlockedKey:
+    """A key that has entries."""
+
+    hash: int
+    #: The checkpoint of the key's head, or an earlier one if entries have been removed since.
+    checkpoint: Any
+    due: float = _NOW
+    #: The number of failed attempts at the current head.
+    failures: int = 0
+    #: The checkpoint and the number of requests of the head that was tried last.
+    tried: tuple[Any, int] | None = None
+    #: True if the key was found at a start or a takeover, and has not failed since. It then goes before new events.
+    is_inherited: bool = False
+    #: True if its last retry has ended with the loss of the database, which may be that retry's own fault.
+    has_lost_database: bool = False
+
+
+class Schedule:
+    """The blocked keys of one partition. An operation on one key takes logarithmic time."""
+
+    def __init__(self) -> None:
+        #: The keys by their hashes.
+        self.keys: dict[int, BlockedKey] = {}
+        # An item of either heap is outdated if it differs from its key. It is dropped when it reaches the top.
+        self._by_due: list[tuple[float, int]] = []
+        self._by_checkpoint: list[tuple[Any, int]] = []
+
+    @property
+    def next_due(self) -> float:
+        """The time at which a key is due, which may have passed. It is infinite without keys."""
+        if self.first() is not None:
+            return _NOW
+        return self._by_due[0][0] if self._by_due else inf
+
+    def first(self) -> BlockedKey | None:
+        """Return the key to retry next, or None if none is due."""
+        while self._by_due:
+            due, key_hash = self._by_due[0]
+            key = self.keys.get(key_hash)
+            if key is not None and key.due == due:
+                if due > trio.current_time():
+                    break
+                self.make_due(key, key.checkpoint)
+            heappop(self._by_due)
+        while self._by_checkpoint:
+            checkpoint, key_hash = self._by_checkpoint[0]
+            key = self.keys.get(key_hash)
+            if key is not None and key.due == _NOW and key.checkpoint == checkpoint:
+                return key
+            heappop(self._by_checkpoint)
+        return None
+
+    def load(self, heads: Mapping[int, Row]) -> None:
+        """Replace the keys. A key keeps its delay if its head was tried here, and any other key is due at once."""
+        known = self.keys
+        self.clear()
+        for key_hash, head in heads.items():
+            key = known.get(key_hash)
+            if key is not None and key.due != _NOW and key.tried == (head.checkpoint, head.requests):
+                heappush(self._by_due, (key.due, key_hash))
+            else:
+                key = key or BlockedKey(key_hash, head.checkpoint, is_inherited=True)
+                self.make_due(key, head.checkpoint)
+            self.keys[key_hash] = key
+
+    def clear(self) -> None:
+        self.keys = {}
+        self._by_due = []
+        self._by_checkpoint = []
+
+    def release(self) -> None:
+        """Forget the keys until the next takeover, except those that may have cost this replica its lock."""
+        self.keys = {key.hash: key for key in self.keys.values() if key.has_lost_database}
+
+    def hasten(self, heads: Mapping[int, Row]) -> bool:
+        """Make the keys due for which a retry was requested, or whose head is gone. Return whether there were any."""
+        has_changed = False
+        for key in self.keys.values():
+            head = heads.get(key.hash)
+            if key.due != _NOW and (head is None or (head.checkpoint, head.requests) != key.tried):
+                self.make_due(key, key.checkpoint)
+                has_changed = True
+        return has_changed
+
+    def make_due(self, key: BlockedKey, checkpoint: Any) -> None:
+        key.due = _NOW
+        key.checkpoint = checkpoint
+        heappush(self._by_checkpoint, (checkpoint, key.hash))
+
+    def postpone(self, head: Row, *, has_lost_database: bool = False) -> None:
+        """Count a failure of a head, and delay its key. The key is added if necessary."""
+        key = self.keys.setdefault(head.key, BlockedKey(head.key, head.checkpoint))
+        key.due = trio.current_time() + next(backoff(FIRST_DELAY, _LONGEST_DELAY, skip=key.failures))
+        key.failures += 1
+        key.tried = head.checkpoint, head.requests
+        key.is_inherited = False
+        key.has_lost_database = has_lost_database
+        heappush(self._by_due, (key.due, key.hash))
+
+    def note_success(self, key: BlockedKey) -> None:
+        """Note that the head of a key is no longer in its way. The key stays due, for its next entry."""
+        key.failures = 0
+        key.has_lost_database = False
+
+    def remove(self, key: BlockedKey) -> None:
+        self.keys.pop(key.hash, None)
