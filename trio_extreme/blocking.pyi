@@ -1104,7 +1104,9 @@ class Listener:
     def retry_dead_letters(self, entries: Iterable[DeadLetterEntry] | None=None) -> None:
         """Request a retry of the keys of these entries, or of all. Each key starts with its oldest entry.
 
-        This returns when the request is stored. The replica that owns a key notices it within three seconds.
+        This returns when the request is stored. The replica that owns a key notices it within three seconds, or within
+        six if the queue has thousands of entries. An entry with `is_gone` is never retried. If the server has its event
+        all the same, this logs an ERROR, because the read model then needs a rebuild.
         """
 
     def discard_dead_letters(self, entries: Iterable[DeadLetterEntry]) -> int:

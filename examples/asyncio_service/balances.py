@@ -6,7 +6,7 @@ from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession
 
 from examples.service.accounts import PREFIX, TYPES, evolve
-from trio_extreme import ALL, DeadLetter, Event, Filter, Retry, aio
+from trio_extreme import ALL, DeadLetter, Event, Filter, aio
 from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints
 
 ADD = text(
@@ -27,7 +27,7 @@ def make_listener(conn: aio.Connection, engine: AsyncEngine) -> aio.Listener:
         name="balances",
         standby=True,
         batch=500,
-        on_error=Retry(then=DeadLetter()),
+        on_error=DeadLetter(),
     )
 
 

@@ -15,7 +15,6 @@ from trio_extreme import (
     Handlers,
     Listener,
     PostgresCheckpoints,
-    Retry,
     SqliteCheckpoints,
     TypedEvent,
 )
@@ -52,7 +51,7 @@ class Balances:
             name="balances",
             standby=True,
             batch=500,
-            on_error=Retry(then=DeadLetter()),
+            on_error=DeadLetter(),
         )
 
     async def _deposited(self, event: TypedEvent[Deposited], db: Any) -> None:

@@ -54,8 +54,12 @@ class DeadLetter:
     The queue is a table in the checkpoint store. The entry is written in the transaction that advances the checkpoint.
     Later events with the same key are queued behind the entry, while events with other keys are handled as usual.
 
-    The listener retries the entries of each key in order. It retries when it starts or takes over from another replica,
-    after increasing delays, and after `Listener.retry_dead_letters`. Each event is still applied exactly once.
+    A new event can overtake the entry of another key. A handler that needs the row of another stream should therefore
+    raise an exception if that row is missing.
+
+    The listener retries the entries that are due in the order of the log. It retries when it starts or takes over from
+    another replica, after increasing delays, and after `Listener.retry_dead_letters`. Each event is still applied
+    exactly once.
 
     This policy requires one of this library's stores, with PostgreSQL or SQLite. See `docs/guides/dead-letters.md`.
     """
