@@ -144,6 +144,8 @@ async def test_a_truncation_past_the_end_hides_new_events_too(conn, node, three_
     await conn.append("$$" + unique("people"), NewEvent.json("$metadata", {"$tb": 10}))
     async with conn.subscribe(unique("people")) as events, conn.subscribe(unique("people"), after=1) as later:
         assert await take_items(events, 1) == await take_items(later, 1) == [CaughtUp()]
+        # The client catches up by a read of its own. Until the server's subscription is live too, it hides events.
+        await trio.sleep(0.2)
         await conn.append(unique("people"), new_events(10))
         assert await take(events, 3) == await take(later, 3) == ([3, 4, 5] if node.settings.grpc else [10, 11, 12])
 
