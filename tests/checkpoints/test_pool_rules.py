@@ -251,8 +251,9 @@ async def test_a_cancelled_request_gets_nothing():
 # --- closing
 
 
-async def test_an_idle_connection_is_closed_after_half_the_timeout():
-    async with open_scene(2, 5) as scene:
+@pytest.mark.parametrize("size", [1, 2])
+async def test_an_idle_connection_is_closed_after_half_the_timeout(size):
+    async with open_scene(size, 5) as scene:
         await scene.users[0].begin()
         await scene.users[0].end()
         await trio.sleep(4.9)
@@ -323,6 +324,49 @@ async def test_a_failed_login_is_raised_unless_the_pool_can_go_on_without_it(hel
         scene.database.error = error
         await user.begin()
         assert (user.errors, user.refusals, user.held) == ([error], [], held)
+        assert scene.database.logins == held + 1
+        scene.database.error = None
+        await user.begin(2)
+        assert user.held == held + 2
+
+
+async def test_an_error_that_arrives_with_a_cancellation_is_dropped(monkeypatch):
+    async def connect():
+        await trio.sleep(LOGIN)
+        user._scopes[0].cancel()
+        raise ValueError
+
+    async with open_scene(5, 5) as scene:
+        (user,) = scene.users
+        monkeypatch.setattr(scene.database, "connect", connect)
+        await user.begin()
+        assert (user.errors, user.held) == ([], 0)
+
+
+async def test_a_connection_that_opens_after_its_listener_has_left_is_closed(monkeypatch):
+    async def adopt(connection):
+        with trio.CancelScope(shield=True):
+            await trio.sleep(1)
+        return Session(connection)
+
+    async with open_scene(5, 5) as scene:
+        leaving = User(scene.nursery, scene.pool, 5)
+        monkeypatch.setattr(leaving.main, "adopt", adopt)
+        async with leaving.borrower.joined():
+            await leaving.begin()
+            await leaving.end()
+        assert (scene.pool.size, scene.database.open) == (0, [])
+
+
+async def test_a_connection_above_the_limit_is_kept_although_another_has_just_come_back():
+    async with open_scene(1, 5, 5, 5) as scene:
+        busy, hanging, starving = scene.users
+        await busy.begin()
+        await hanging.begin(wait=0.1)
+        await starving.begin(wait=0.8)
+        await busy.end()
+        await trio.sleep(0.3)
+        assert (hanging.held, starving.held, scene.database.logins) == (1, 1, 2)
 
 
 async def test_a_login_may_fail_after_its_request_has_gone():
@@ -491,3 +535,13 @@ async def test_one_connection_stays_open_if_a_new_one_would_repeat_all_of_setup(
         assert session.heartbeat.count == 36
         await trio.sleep(60)
         assert scene.database.logins == 1
+
+
+async def test_no_connection_is_opened_to_stay_open_while_a_transaction_waits_for_one():
+    database = Database()
+    database.error = DatabaseUnavailable("full")
+    async with open_scene(5, 5, database=database, repeats_all_setup=True) as scene:
+        await trio.sleep(0.1)
+        database.error, database.setup_time = None, 3
+        await scene.users[0].begin(wait=5)
+        assert database.logins == 2

@@ -2,6 +2,7 @@
 
 import json
 from functools import partial
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -9,7 +10,7 @@ import trio
 from tests.checkpoints.models import SqliteModel
 from tests.listeners.dead_letters import SETUP, Bank
 from tests.support.listening import Seen, listen, run_for
-from trio_extreme import FanoutListener, NewEvent, Retry, Skip, SqliteCheckpoints, run_listeners
+from trio_extreme import CheckpointError, FanoutListener, NewEvent, Retry, Skip, SqliteCheckpoints, run_listeners
 from trio_extreme.checkpoints.sql.statuses import StatusTable
 from trio_extreme.checkpoints.sql.store import OBSERVER, open_session
 from trio_extreme.checkpoints.threads import run_inline
@@ -166,3 +167,39 @@ async def test_each_database_gets_the_status_of_its_own_listeners(conn, tmp_path
         await trio.sleep(3)
         for name, each in stores.items():
             assert [(view.listener, view.state) for view in (await load_overview(each)).partitions] == [(name, "live")]
+
+
+async def test_values_of_another_type_do_not_reach_the_overview(store):
+    (view,) = await overview_of(
+        store, report(stuck_on={"stream": 7, "number": "8", "more": 9}, last_error=5, problem=6)
+    )
+    assert (view.stuck_on, view.last_error, view.problem) == ({"stream": "7", "number": 8}, "5", "6")
+
+
+async def test_a_listener_without_an_error_reports_none(conn):
+    async with run_listeners(listen(conn, Seen())) as running:
+        assert running.status["listeners"][0]["last_error"] is None
+
+
+async def test_a_store_with_one_connection_publishes_nothing(conn, store, monkeypatch):
+    monkeypatch.setattr(store, "_shares_connection", True)
+    async with run_listeners(listen(conn, Seen(), checkpoints=store, name="sales")):
+        await trio.sleep(3)
+        assert (await load_overview(store)).partitions == []
+
+
+@pytest.mark.parametrize(
+    ("error", "shown"), [(CheckpointError("the disk is full"), "the disk is full"), (KeyError("card"), "KeyError")]
+)
+async def test_a_failure_to_publish_shows_only_the_stores_own_text(conn, store, monkeypatch, caplog, *, error, shown):
+    monkeypatch.setattr(StatusTable, "write", AsyncMock(side_effect=error))
+    async with run_listeners(listen(conn, Seen(), checkpoints=store)):
+        await trio.sleep(1)
+    assert [message.rpartition(": ")[2] for message in caplog.messages] == [shown]
+
+
+async def test_a_failure_to_remove_the_status_at_the_end_is_not_logged(conn, store, monkeypatch, caplog):
+    monkeypatch.setattr(StatusTable, "remove", AsyncMock(side_effect=KeyError))
+    async with run_listeners(listen(conn, Seen(), checkpoints=store)):
+        await trio.sleep(1)
+    assert caplog.text == ""

@@ -115,6 +115,13 @@ async def test_a_subscription_leaves_room_that_a_reader_waits_for_but_always_get
     assert budget.ask(Page(KIB), Page(KIB, follows=True)) == [True, True]
 
 
+async def test_a_page_without_a_cursor_is_a_read():
+    budget, page = Budget(), Page()
+    page.operation.cursor = None
+    budget.room_for(lambda: Page(follows=True))
+    assert budget.ask(page) == [True]
+
+
 async def test_the_probe_for_filters_costs_nothing():
     budget = Budget()
     budget.room_for(first_page)

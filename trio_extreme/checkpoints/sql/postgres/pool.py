@@ -132,7 +132,7 @@ class Pool:
     @property
     def _room(self) -> float:
         """How many more connections the limit allows. It is negative above the limit."""
-        is_capped = self._cap < inf and trio.current_time() < self._cap_ends
+        is_capped = trio.current_time() < self._cap_ends
         return min(self._limit - self._reserved, self._cap if is_capped else inf) - self.size
 
     @asynccontextmanager
