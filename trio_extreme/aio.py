@@ -7,6 +7,7 @@ contents of this module, and `docs/guides/asyncio.md` for how to use it.
 from __future__ import annotations
 
 from contextlib import AbstractAsyncContextManager
+from math import inf
 
 from trio_extreme.checkpoints import Checkpoints, TransactionalCheckpoints
 from trio_extreme.faces.classes import Classes
@@ -93,11 +94,11 @@ def open_admin(settings: Settings | str, *, connect: Connect | None = None) -> A
 
 
 def run_listeners(
-    *listeners: Listener | GroupListener | FanoutListener, grace: float = 10.0
+    *listeners: Listener | GroupListener | FanoutListener, grace: float = 10.0, start_timeout: float = inf
 ) -> AbstractAsyncContextManager[RunningListeners]:
     """Run listeners during an `async with` block and stop them gracefully, like `trio_extreme.run_listeners`.
 
     Each listener runs in its own task. The first error in any listener cancels the task that entered the block, and the
     block raises that error.
     """
-    return run_on_asyncio(_classes, listeners, grace)
+    return run_on_asyncio(_classes, listeners, grace, start_timeout)

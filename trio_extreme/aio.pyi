@@ -1074,7 +1074,7 @@ class Listener:
         The transaction also removes the listener's dead letters. If this is cancelled, all or nothing is committed.
         """
 
-    async def reached(self, written: WriteResult | int | Position) -> None:
+    async def reached(self, written: WriteResult | int | Position | None) -> None:
         """Wait until this listener has handled what was written, for example before you query its read model.
 
         `written` is the result of an append or a command for its stream (for a listener to the log, for any stream), or
@@ -1082,6 +1082,8 @@ class Listener:
         waits while the listener is paused or offline. A waiting replica, and a listener that was never started, go by
         the checkpoint that the working one has stored. After a `rebuild` by any replica, it waits until the events were
         handled again. Raises `SubscriptionDropped` if the listener ends before, or has ended.
+
+        None, which `Connection.last_number` returns for an empty stream, is reached at once.
 
         An event that the listener never gets counts as handled when no other one is left before it: because the filter
         leaves it out, because it was deleted, or because there is none at a position in the log, such as
@@ -1130,7 +1132,7 @@ class GroupListener:
     - `concurrency`: the number of events to handle at a time
     - `in_flight`: the maximum number of unacknowledged events that the listener holds. The default is twice
       `concurrency`. Each event must be finished within the group's `message_timeout`, including its retries and the
-      time that it waits for a free handler
+      time that it waits for a free handler. The listener logs a WARNING if an event comes again after such a timeout
     - `on_error`: `Retry`, `Skip`, `Park`, `Stop` or None, as for `Listener`, or a `NakAction`. `Park()` tells the group
       to park the event. The default is to retry three times and then park. With None, the listener nacks the event with
       RETRY, and `run` raises the handler's exception
@@ -1197,7 +1199,7 @@ class RunningListeners:
 
     @property
     def is_ready(self) -> bool:
-        """True while the server is connected and all listeners are running.
+        """True while the server responds, even behind a proxy, and all listeners are running.
 
         Lag, dead letters and an unavailable database do not affect the value. These conditions apply to all replicas,
         so a readiness check would take all replicas out of service at once.
@@ -1208,8 +1210,9 @@ class RunningListeners:
         """A JSON-serializable status for a health endpoint, with the keys `is_ready`, `is_connected` and `listeners`.
 
         `listeners` is a list. Each item has `name`, `state`, `lag_seconds`, `is_stalled`, `stuck_on` (the `stream` and
-        `number` of an event, or None), `last_error`, `dead_letters` and `partitions`. An error is reported only by its
-        class name, because its message may quote an event.
+        `number` of an event, or None), `problem` (another reason for a stall in words, or None), `last_error`,
+        `dead_letters` and `partitions`. An error is reported only by its class name, because its message may quote an
+        event.
         """
 
     async def settle(self) -> None:
@@ -1298,7 +1301,7 @@ def open_connection(settings: Settings | str, *, connect: Connect | None=None) -
     after a block has exited, you can enter the connection again.
     """
 
-def run_listeners(*listeners: Listener | GroupListener | FanoutListener, grace: float=10.0) -> AbstractAsyncContextManager[RunningListeners]:
+def run_listeners(*listeners: Listener | GroupListener | FanoutListener, grace: float=10.0, start_timeout: float=...) -> AbstractAsyncContextManager[RunningListeners]:
     """Run listeners during an `async with` block and stop them gracefully, like `trio_extreme.run_listeners`.
 
     Each listener runs in its own task. The first error in any listener cancels the task that entered the block, and the

@@ -7,6 +7,7 @@ Call the methods without `await`. Events, settings, stores and errors are the sa
 from __future__ import annotations
 
 from contextlib import AbstractContextManager
+from math import inf
 
 from trio_extreme.checkpoints import Checkpoints, TransactionalCheckpoints
 from trio_extreme.faces.cancel_scopes import CancelScope, fail_after, move_on_after
@@ -96,7 +97,7 @@ def open_admin(settings: Settings | str, *, connect: Connect | None = None) -> A
 
 
 def run_listeners(
-    *listeners: Listener | GroupListener | FanoutListener, grace: float = 10.0
+    *listeners: Listener | GroupListener | FanoutListener, grace: float = 10.0, start_timeout: float = inf
 ) -> AbstractContextManager[RunningListeners]:
     """Run listeners during a `with` block and stop them gracefully, like `trio_extreme.run_listeners`.
 
@@ -104,4 +105,4 @@ def run_listeners(
     block, such as `running.wait()`, and the block raises that error. If a handler is still running after `grace`
     seconds, the block logs a WARNING and waits for the handler to finish.
     """
-    return run_on_threads(_classes, listeners, grace)
+    return run_on_threads(_classes, listeners, grace, start_timeout)

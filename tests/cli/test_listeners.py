@@ -105,6 +105,69 @@ def test_an_operator_finds_discards_and_retries_dead_letters(cli, shop):
         assert "card" not in str(shop.model.query("SELECT * FROM trio_extreme_replicas"))
 
 
+def test_retry_says_that_gone_entries_need_a_rebuild(cli, shop):
+    shop.bad = {"bike-1"}
+    with shop.running(balances={"on_error": DeadLetter()}) as running:
+        shop.server.append("bike-1", NewEvent("Returned"))
+        running.settle()
+    assert "rebuild" not in cli("listeners", *shop.option, "retry", "balances").err
+    shop.model.query("UPDATE trio_extreme_dead_letters SET is_gone = 1")
+    assert "such as bike-1/0. If the server has" in cli("listeners", *shop.option, "retry", "balances").err
+
+
+def test_a_retired_listener_is_removed_after_a_question_and_not_while_it_runs(cli, shop):
+    def act(words):
+        return cli("listeners", *shop.option, *words.split())
+
+    shop.bad = {"bike-1"}
+    retired = {"on_error": DeadLetter()} | ({"partitions": 4} if "--postgres" in shop.option else {})
+    with shop.running(**{"sales": retired, "sales:2": {"on_error": DeadLetter()}}) as running:
+        shop.server.append("bike-1", NewEvent("Returned"))
+        running.settle()
+        act("remove sales --yes").assert_fails(1, "listener 'sales' is running; nothing was changed")
+    act("remove sales").assert_fails(2, "add --yes")
+    act("remove sale --yes").assert_fails(1, "has no listener 'sale'")
+    result = run_on_terminal("listeners", *shop.option, "remove", "sales", typed="n\n")
+    assert (result.code, "Remove its checkpoints and 1 dead letter?" in result.out) == (1, True)
+    assert act("remove sales --yes").json() == {"listener": "sales", "result": "removed", "entries": 1}
+    assert shop.model.query("SELECT name FROM trio_extreme_checkpoints") == [("sales:2",)]
+    assert act("").values("listener", "dead_letters") == [("sales:2", 1)]
+    assert act("remove sales:2 --yes").code == 0
+    assert doctor(cli, shop) == (0, [])
+
+
+@pytest.mark.parametrize("sign", ["lock", "status"])
+def test_either_sign_of_life_prevents_the_removal(cli, shop, sign):
+    shop.server.append("bike-1", NewEvent("Returned"))
+    with shop.running(sales={}) as running:
+        running.settle()
+        wait_until(lambda: cli("listeners", *shop.option).values("state") == [("live",)])
+        (row,) = shop.model.query("SELECT status FROM trio_extreme_replicas")
+        if sign == "lock":
+            shop.model.query("UPDATE trio_extreme_replicas SET updated = 0")
+            cli("listeners", *shop.option, "remove", "sales", "--yes").assert_fails(1, "is running")
+    if sign == "status":
+        shop.model.query(f"INSERT INTO trio_extreme_replicas VALUES ('killed', 1e12, '{row[0]}')")  # noqa: S608 - ours
+        cli("listeners", *shop.option, "remove", "sales", "--yes").assert_fails(1, "is running")
+
+
+SECRETS = [
+    "postgresql://shop:s3cr3t@db.invalid/shop",
+    "postgresql://shop:s3\\'cr3t@\"x@db.invalid",
+    "host=db.invalid password=s3cr3t",
+]
+
+
+@pytest.mark.parametrize("secret", SECRETS)
+@pytest.mark.parametrize(
+    "words",
+    ["listeners", "listeners --sqlite", "", "group", "ping --count", "serve", "read s --from"],
+)
+def test_no_usage_error_repeats_a_password(cli, words, secret):
+    result = cli(words, secret)
+    assert (result.code, "cr3t" in result.out + result.err) == (2, False)
+
+
 def test_a_stuck_listener_names_its_event_and_a_waiting_replica_does_not_hide_it(cli, shop):
     options = {"on_error": Retry(10_000, max_backoff=0.1)}
     with shop.running(rentals=options), shop.running(rentals=options):

@@ -48,7 +48,10 @@ async def test_skip_continues_and_logs_only_the_error_type(conn, on_error, caplo
     assert (seen.checkpoints, store.stored) == ([0, 2], ["0", "1", "2"])
     (record,) = [record for record in caplog.records if record.levelno == logging.ERROR]
     name = unique("people")
-    assert record.getMessage() == f"listener '{name}' skipped <Event {name}/1 happened>, whose handler raised KeyError"
+    assert record.getMessage() == (
+        f"listener '{name}' skipped <Event {name}/1 happened>, whose handler raised KeyError. The handler is "
+        "tests.support.listening.Seen. To log its exceptions, set the level of 'trio_extreme.handler_errors'"
+    )
     assert isinstance(listener.status.last_error, KeyError)
 
 

@@ -27,6 +27,7 @@ from trio_extreme.listeners.partitions.layout_changes import Alignment
 from trio_extreme.listeners.partitions.layouts import SINGLE, Layout, aligned_rows, hash_of, parse_rows, stream_of
 from trio_extreme.listeners.partitions.rebalancing import Census, Plan, plan
 from trio_extreme.listeners.resets import ResetWatch
+from trio_extreme.listeners.run import Run
 from trio_extreme.listeners.source import Source
 from trio_extreme.listeners.stalls import Waits
 
@@ -133,7 +134,7 @@ class Reading:
     def __init__(self, conn, nursery, stack):
         options = {"on_ahead": "wait", "resolve_links": None, "require_master": False, "credentials": None}
         source = Source(conn, "people", filter=None, start=START, page_size=10, **options)
-        options = {"waits": Waits("it"), "resets": ResetWatch(source, "it", pytest.fail), "on_answer": lambda: None}
+        options = {"run": Run(Waits("it")), "resets": ResetWatch(source, "it", pytest.fail)}
         self.feeds = Feeds(nursery, source, self._route, max_events=20, **options)
         self.received = []
         self.taken = {0: [], 1: []}

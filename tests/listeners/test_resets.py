@@ -1,5 +1,6 @@
 """After the reset of a projection, a listener on its stream gets every event again, and says so."""
 
+import json
 import logging
 
 import pytest
@@ -8,7 +9,15 @@ import trio
 from tests.checkpoints.models import until
 from tests.sessions.steps import TCP
 from tests.support.listening import listen, running
-from trio_extreme import CheckpointError, MemoryCheckpoints, NewEvent, PostgresCheckpoints, open_admin, open_connection
+from trio_extreme import (
+    CheckpointError,
+    MemoryCheckpoints,
+    NewEvent,
+    PostgresCheckpoints,
+    StreamMetadata,
+    open_admin,
+    open_connection,
+)
 from trio_extreme.embedded import open_node
 
 STREAM = "$ce-order"
@@ -106,3 +115,42 @@ async def test_partitions_report_a_reset_once(dsn, seen, caplog):
             await trio.sleep(1)
             assert "was reset" in str(listener.status.last_error)
     assert levels(caplog) == [logging.ERROR]
+
+
+# --- a projection that is deleted and created again
+
+
+def links(projection):
+    metadata = json.dumps({"$v": f"{projection}:-1:1:4"}).encode()
+    return [NewEvent("$>", f"0@order-{number}".encode(), metadata=metadata) for number in range(3)]
+
+
+@pytest.mark.parametrize(
+    ("when", "second", "level"),
+    [("running", 15, logging.ERROR), ("stopped", 15, logging.WARNING), ("running", 12, None), ("expired", 12, None)],
+)
+async def test_another_projection_id_is_reported_like_a_reset(conn, node, seen, caplog, *, when, second, level):
+    async def create_again():
+        if when == "expired":
+            await conn.set_metadata("large", StreamMetadata(max_count=3))
+        else:
+            await conn.delete_stream("large", expected=2)
+        await conn.append("large", links(second))
+
+    await place(conn, node)
+    await conn.append("large", links(12))
+    store = MemoryCheckpoints()
+    async with running(listener := listen(conn, seen, "large", checkpoints=store)):
+        await listener.reached(2)
+        if when == "running":
+            await create_again()
+            await listener.reached(5)
+    if when != "running":
+        await create_again()
+        async with running(listener := listen(conn, seen, "large", checkpoints=store)):
+            await listener.reached(5)
+    assert [record.levelno for record in caplog.records if "created again" in record.getMessage()] == [level] * bool(
+        level
+    )
+    assert isinstance(listener.status.last_error, CheckpointError) == (level == logging.ERROR)
+    assert seen.checkpoints == list(range(6))

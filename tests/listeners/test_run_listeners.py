@@ -287,6 +287,7 @@ async def test_the_status_is_json_names_the_stuck_event_and_has_no_text_of_an_er
             "is_stalled": True,
             "stuck_on": {"stream": "people", "number": 1},
             "last_error": "KeyError",
+            "problem": None,
             "dead_letters": None,
             "partitions": [],
         }
@@ -371,3 +372,79 @@ async def test_a_filtered_fanout_listener_gets_only_new_matching_events_and_has_
     assert got == [("order-1", 1), ("order-1", 2)]
     with pytest.raises(InvalidArgument, match="filter= chooses events of the log"):
         FanoutListener(conn, "people", handle, filter=Filter.by_stream("order-"))
+
+
+# --- errors, and handlers that do not end
+
+
+async def test_a_handler_that_cannot_be_cancelled_is_reported(conn, caplog):
+    async def handle(event):
+        with trio.CancelScope(shield=True):
+            await trio.sleep(10)
+
+    await conn.append("orders", NewEvent("Placed"))
+    async with run_listeners(listen(conn, handle, "orders"), grace=1):
+        await trio.sleep(1)
+    assert "waits for its handler, which cannot be cancelled" in warnings(caplog)[-1]
+
+
+async def test_a_store_that_is_slow_at_the_end_is_not_taken_for_such_a_handler(conn, seen, caplog):
+    class Slow(MemoryCheckpoints):
+        async def store(self, name, checkpoint):
+            await trio.sleep(3)
+
+    await conn.append("orders", NewEvent("Placed"))
+    async with run_listeners(listen(conn, seen, "orders", checkpoints=Slow(), checkpoint_events=10), grace=0):
+        await trio.sleep(1)
+    assert "cannot be cancelled" not in caplog.text
+
+
+async def test_a_listener_that_has_not_started_gets_no_grace(conn, node, seen, caplog):
+    await conn.create_persistent("orders", "g")
+    node.faults.pause()
+    with trio.move_on_after(1):
+        async with run_listeners(GroupListener(conn, "orders", "g", seen), FanoutListener(conn, "orders", seen)):
+            pytest.fail("it has started")
+    node.faults.resume()
+    assert trio.current_time() < 3
+    assert "has not finished" not in caplog.text
+
+
+async def test_the_first_error_is_raised_and_a_later_one_is_logged(conn, caplog):
+    def failing(error, seconds):
+        async def handle(event):
+            await trio.sleep(seconds)
+            raise error
+
+        return listen(conn, handle, "orders", name=error.__name__)
+
+    await conn.append("orders", NewEvent("Placed"))
+    with pytest.raises(KeyError):
+        async with run_listeners(failing(KeyError, 1), failing(OSError, 2)) as listeners:
+            await listeners.wait()
+    assert warnings(caplog) == ["listener 'OSError' also failed with OSError"]
+
+
+@pytest.mark.parametrize(("own", "raised"), [(ValueError, KeyError), (SystemExit, SystemExit)])
+async def test_a_listeners_error_replaces_that_of_the_block_unless_that_is_an_exit(conn, own, raised):
+    async def handle(event):
+        await trio.sleep(1)
+        raise KeyError
+
+    await conn.append("orders", NewEvent("Placed"))
+    with pytest.raises(raised):
+        async with run_listeners(listen(conn, handle, "orders")):
+            raise own
+
+
+async def test_a_group_listener_may_come_before_a_listener(conn, seen):
+    await conn.create_persistent("orders", "g")
+    async with run_listeners(GroupListener(conn, "orders", "g", seen), listen(conn, seen)) as listeners:
+        assert listeners.is_ready
+
+
+@pytest.mark.parametrize(("name", "value"), [("grace", True), *(("start_timeout", each) for each in (True, 0, "5"))])
+async def test_wrong_times_are_rejected(conn, seen, name, value):
+    with pytest.raises(InvalidArgument, match=name):
+        async with run_listeners(listen(conn, seen), **{name: value}):
+            pass

@@ -109,6 +109,10 @@ class Checkpoints(ABC):
         """Equal for two objects that use the same storage."""
         return id(self)
 
+    async def _load_all(self, name: str) -> dict[str, str]:  # noqa: ARG002, ASYNC910 - for subclasses
+        """Return all checkpoints by name, for the holder of `name`. A store that cannot list them returns none."""
+        return {}
+
 
 class MemoryCheckpoints(Checkpoints):
     """A checkpoint store in memory, for tests and for listeners that always start from the beginning.
@@ -126,6 +130,10 @@ class MemoryCheckpoints(Checkpoints):
         """Return the checkpoint text last stored under `name`, or None."""
         await trio.lowlevel.checkpoint()
         return self._texts.get(name)
+
+    async def _load_all(self, name: str) -> dict[str, str]:  # noqa: ARG002 - it has all
+        await trio.lowlevel.checkpoint()
+        return dict(self._texts)
 
     async def store(self, name: str, checkpoint: str) -> None:
         """Store `checkpoint` under `name`, in memory."""

@@ -111,6 +111,9 @@ class FileCheckpoints(Checkpoints):
         """
         return self._parse(await self._access("read", self._read)).get(name)
 
+    async def _load_all(self, name: str) -> dict[str, str]:  # noqa: ARG002 - one file has all
+        return self._parse(await self._access("read", self._read))
+
     async def store(self, name: str, checkpoint: str) -> None:
         """Store `checkpoint` under `name` by replacing the file.
 

@@ -7,6 +7,7 @@ and says what to change. If all pass, it names faulted projections and parked ev
 from __future__ import annotations
 
 import json
+import math
 import socket
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -50,16 +51,24 @@ _PREFERENCES = {"write": "leader", "read": "follower", "replica": "readOnlyRepli
 
 @click.command(epilog=_EPILOG)
 @click.option("--strict", is_flag=True, help="For monitoring: exit with 1 after a warning, or if it could not look.")
+@click.option(
+    "--max-lag",
+    type=click.FloatRange(min=0),
+    metavar="SECONDS",
+    help="Warn of listeners whose oldest unhandled event is older than this.",
+)
 @json_option
 @database_options
 @url_argument
-async def doctor(target: Target, *, strict: bool, database: Database | None) -> None:
+async def doctor(target: Target, *, strict: bool, max_lag: float | None, database: Database | None) -> None:
     """Test each step of a connection, and say what to change if one fails.
 
     In a cluster it asks the nodes for gossip, and tests the node to which a connection would be opened. Then it
     warns of faulted projections and of groups with parked events. Given the database of the read models, it also
     warns of listeners that are stalled, have dead letters, or whose status is unknown. It changes nothing.
     """
+    if max_lag is not None and (database is None or math.isnan(max_lag)):
+        raise click.UsageError("--max-lag needs a number of seconds, and --postgres or --sqlite.")
     settings = target.settings
     steps = _Steps(settings)
     plan: list[tuple[str, object, Callable[[], Awaitable[str]]]] = [
@@ -102,7 +111,9 @@ async def doctor(target: Target, *, strict: bool, database: Database | None) -> 
     ):
         problems += await _warn(name, subject, partial(find, target), str(steps.node))
     if database is not None:
-        problems += await _warn("listeners", "stalled listeners", partial(find_stalled, database), str(steps.node))
+        problems += await _warn(
+            "listeners", "stalled listeners", partial(find_stalled, database, max_lag), str(steps.node)
+        )
     if strict and problems:
         raise CommandFailed(f"the server accepts requests, but --strict counts {counted(problems, 'warning')}")
 

@@ -68,20 +68,25 @@ async def count_parked(conn: Connection, details: GroupDetails) -> int:
     return last + 1 - first[0].number if first and last is not None else 0
 
 
-async def find_stalled(database: Database) -> list[str]:
-    """Return a sentence about each listener that is not known to work, or has dead letters."""
+async def find_stalled(database: Database, max_lag: float | None) -> list[str]:
+    """Return a sentence about each listener that is not known to work, has dead letters, or is too far behind."""
     found = []
     for name, views in groupby((await load_overview(database.store)).partitions, attrgetter("listener")):
         partitions = list(views)
         problems = list(dict.fromkeys(filter(None, map(_problem_of, partitions))))
         if letters := sum(view.dead_letters for view in partitions):
             problems.append(f"has {counted(letters, 'dead letter')}")
+        lag = max(view.lag_seconds or 0.0 for view in partitions)
+        if max_lag is not None and lag > max_lag:
+            problems.append(f"is {lag:,.1f} s behind (--max-lag)")
         if problems:
             found.append(f"listener {name!r} {' and '.join(problems)}; see trio-extreme listeners {database.flag}")
     return found
 
 
 def _problem_of(view: PartitionView) -> str | None:
+    if view.problem:
+        return view.problem
     if view.stuck_on:
         return f"is stuck on {view.stuck_on['stream']}/{view.stuck_on['number']}"
     if view.is_stalled:

@@ -1,4 +1,4 @@
-"""`trio-extreme listeners`: show the listeners of all replicas, and list, retry and discard their dead letters."""
+"""`trio-extreme listeners`: show the listeners of all replicas, manage their dead letters, and remove one."""
 
 from __future__ import annotations
 
@@ -23,9 +23,11 @@ from trio_extreme.cli.shared.output import (
     write_result,
     write_text,
 )
+from trio_extreme.cli.shared.passwords import without_passwords
 from trio_extreme.cli.shared.running import run
 from trio_extreme.listeners.dead_letters.entries import DeadLetterEntry, discard, entry_of, request_retry
 from trio_extreme.listeners.service.overview import STALE_AFTER, UNKNOWN, PartitionView, load_overview
+from trio_extreme.listeners.service.removing import remove_listener
 from trio_extreme.net.waits import waiting_for
 
 _EPILOG = """\
@@ -33,20 +35,23 @@ _EPILOG = """\
   trio-extreme listeners --postgres postgresql://shop@db/shop
   trio-extreme listeners --sqlite shop.db dead-letters balances
   trio-extreme listeners --sqlite shop.db discard balances account-7/12
+  trio-extreme listeners --sqlite shop.db remove balances
 
 Keys of a JSON line: listener, partition, state, replica, lag_seconds, is_stalled,
-stuck_on (stream and number), last_error, dead_letters. With dead-letters: listener,
-stream, number, id, checkpoint, added, error, is_gone. With retry and discard:
-listener, result, entries.
+stuck_on (stream and number), last_error, dead_letters, problem. With dead-letters:
+listener, stream, number, id, checkpoint, added, error, is_gone. With retry, discard
+and remove: listener, result, entries.
 """
 
 
 @click.command(epilog=_EPILOG)
-@click.argument("action", type=click.Choice(["dead-letters", "retry", "discard"]), required=False, metavar="[ACTION")
+@click.argument(
+    "action", type=click.Choice(["dead-letters", "retry", "discard", "remove"]), required=False, metavar="[ACTION"
+)
 @click.argument("name", required=False, metavar="NAME")
 @click.argument("events", nargs=-1, metavar="[STREAM/NUMBER]...]")
 @click.option("--all", "is_all", is_flag=True, help="Discard all dead letters of the listener.")
-@click.option("--yes", is_flag=True, help="Discard without asking for confirmation.")
+@click.option("--yes", is_flag=True, help="Discard or remove without asking for confirmation.")
 @json_option
 @database_options
 def listeners(
@@ -59,20 +64,40 @@ def listeners(
     ACTION is dead-letters, retry or discard, and applies to the dead letters of the listener NAME. dead-letters lists
     them, and retry requests a retry. Both apply to all dead letters, unless you name events as STREAM/NUMBER. discard
     requires either events or --all.
+
+    The ACTION remove deletes all checkpoints and dead letters of a listener that no longer runs.
     """
     if database is None:
         raise click.UsageError("name the database of the read models, with --postgres or --sqlite.")
-    if (is_all or yes) and action != "discard":
-        raise click.UsageError("--all and --yes are for discard.")
+    if (is_all and action != "discard") or (yes and action not in ("discard", "remove")):
+        raise click.UsageError("--all and --yes are for discard. remove takes only --yes.")
     if action is None:
         return run(partial(_show, database))
     if name is None:
         raise click.UsageError(f"{action} needs the name of a listener.")
     if action == "discard" and is_all == bool(events):
         raise click.UsageError("discard needs either events, such as account-7/12, or --all.")
-    if action == "discard" and not (yes or can_ask()):
-        raise click.UsageError("discard cannot be undone, and there is no terminal to confirm it: add --yes.")
+    if action == "remove" and events:
+        raise click.UsageError("remove takes only the name of one listener.")
+    if action in ("discard", "remove") and not (yes or can_ask()):
+        raise click.UsageError(f"{action} cannot be undone, and there is no terminal to confirm it: add --yes.")
+    if action == "remove":
+        return run(partial(_remove, database, name, yes=yes))
     return run(partial(_act, database, action, name, events, yes=yes))
+
+
+async def _remove(database: Database, name: str, *, yes: bool) -> None:
+    entries = await _find(database, name, ())
+    if not yes:
+        notice(f"A listener with the name {clean(name)} will start again from the beginning. Its read model stays.")
+        await confirm(f"Remove its checkpoints and {counted(len(entries), 'dead letter')}?")
+    with waiting_for(f"{database.store}, or the current transactions of listener {name!r}"):
+        count = await remove_listener(database.store, name)
+    if count is None:
+        hint = f"the same command after all its replicas have stopped; one that was killed counts for {STALE_AFTER:g} s"
+        raise CommandFailed(f"listener {name!r} is running; nothing was changed", hint)
+    keys = {"listener": name, "result": "removed", "entries": count}
+    await report_change(keys, f"listener {name} was removed, with {counted(count, 'dead letter')}")
 
 
 async def _show(database: Database) -> None:
@@ -91,6 +116,8 @@ async def _show(database: Database) -> None:
             "unknown: the listener is stopped, runs outside run_listeners(), "
             f"or has not reported within {STALE_AFTER:g} s"
         )
+    for name, problem in dict.fromkeys((view.listener, view.problem) for view in views if view.problem):
+        notice(f"listener {name!r} {problem}")
     for name in dict.fromkeys(view.listener for view in views if view.dead_letters):
         notice(f"see trio-extreme listeners {database.flag} dead-letters -- {quote(name)}")
 
@@ -139,7 +166,10 @@ async def _find(database: Database, name: str, events: Sequence[str]) -> list[De
     with waiting_for(f"the tables of {database.store}"):
         overview = await load_overview(database.store)
     if all(view.listener != name for view in overview.partitions):
-        raise CommandFailed(f"this database has no listener {name!r}", f"trio-extreme listeners {database.flag}")
+        raise CommandFailed(
+            without_passwords(f"this database has no listener {name!r}", [name]),
+            f"trio-extreme listeners {database.flag}",
+        )
     entries, wanted = list(map(entry_of, overview.dead_letters.get(name, []))), set(events)
     if missing := wanted - set(map(_event_of, entries)):
         hint = f"trio-extreme listeners {database.flag} dead-letters -- {quote(name)}"

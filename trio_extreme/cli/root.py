@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from importlib import import_module
+from io import StringIO
 from keyword import iskeyword
 from typing import TYPE_CHECKING
 
@@ -15,6 +16,7 @@ from trio_extreme import __version__
 from trio_extreme.cli.shared.errors import FAILED, INTERRUPTED
 from trio_extreme.cli.shared.log import set_up_log
 from trio_extreme.cli.shared.output import notice
+from trio_extreme.cli.shared.passwords import without_passwords
 from trio_extreme.cli.shared.subcommands import require_subcommand
 
 if TYPE_CHECKING:
@@ -142,13 +144,15 @@ def run_command_line(arguments: Sequence[str] | None = None) -> int:
         notice("Error: standard output is closed", "Try: the same command with >/dev/null")
         return FAILED
     set_up_log()
+    words = sys.argv[1:] if arguments is None else arguments
     try:
         # A command that lists its own repetition finds its words in `obj`.
-        words = sys.argv[1:] if arguments is None else arguments
         # Left to itself on Windows, click expands variables and wildcards: `$$people` would become `$people`.
         code = commands.main(words, prog_name=NAME, standalone_mode=False, obj=words)
     except click.ClickException as error:
-        error.show()
+        shown = StringIO()
+        error.show(shown)
+        click.echo(without_passwords(shown.getvalue(), words), err=True, nl=False)
         return error.exit_code
     except click.Abort:
         return INTERRUPTED

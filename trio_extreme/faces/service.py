@@ -24,20 +24,24 @@ from trio_extreme.listeners.service.running import RunningListeners
 _Job = Callable[[], Awaitable[None]]
 
 
-def _bind(classes: Classes, listeners: Sequence[Any], grace: float) -> tuple[Home, RunningListeners, Face]:
+def _bind(
+    classes: Classes, listeners: Sequence[Any], grace: float, start_timeout: float
+) -> tuple[Home, RunningListeners, Face]:
     kinds = tuple(classes[name] for name in ("Listener", "GroupListener", "FanoutListener"))
     for listener in listeners:
         if not isinstance(listener, kinds):
             kind = f"{type(listener).__module__}.{type(listener).__name__}"
             raise InvalidArgument(f"each of listeners must be a listener of {kinds[0].__module__}, not a {kind}")
-    running = RunningListeners([listener._bind()[1] for listener in listeners], grace)
+    running = RunningListeners([listener._bind()[1] for listener in listeners], grace, start_timeout)
     home = listeners[0]._bind()[0]
     return home, running, listeners[0]._face_of(home, running)
 
 
 @asynccontextmanager
-async def run_on_asyncio(classes: Classes, listeners: Sequence[Any], grace: float) -> AsyncIterator[Any]:
-    home, running, face = _bind(classes, listeners, grace)
+async def run_on_asyncio(
+    classes: Classes, listeners: Sequence[Any], grace: float, start_timeout: float
+) -> AsyncIterator[Any]:
+    home, running, face = _bind(classes, listeners, grace, start_timeout)
     loop, parent = asyncio.get_running_loop(), asyncio.current_task()
     assert parent is not None
     is_open, has_cancelled, error = True, False, None
@@ -49,13 +53,15 @@ async def run_on_asyncio(classes: Classes, listeners: Sequence[Any], grace: floa
     async def host(job: _Job) -> None:
         try:
             await AsyncioCall(home, job).wait()
-        except Exception as failure:  # noqa: BLE001 - the connection has not opened, or was closed
+        except (asyncio.CancelledError, GeneratorExit, KeyboardInterrupt, SystemExit):
+            raise
+        except BaseException as failure:  # noqa: ASYNC103, BLE001 - of a handler, or the connection is not open
             running._fail(failure)
 
     running._on_failure = partial(loop.call_soon_threadsafe, end_block)
     tasks = [loop.create_task(host(job), name="trio_extreme") for job in running._jobs()]
     try:
-        await AsyncioCall(home, running._until_started).wait()
+        await AsyncioCall(home, running._start).wait()
         running._raise_error()
         yield face
     except BaseException as raised:  # noqa: ASYNC103, BLE001 - it is raised after the listeners have stopped
@@ -75,8 +81,8 @@ async def run_on_asyncio(classes: Classes, listeners: Sequence[Any], grace: floa
 
 
 @contextmanager
-def run_on_threads(classes: Classes, listeners: Sequence[Any], grace: float) -> Iterator[Any]:
-    home, running, face = _bind(classes, listeners, grace)
+def run_on_threads(classes: Classes, listeners: Sequence[Any], grace: float, start_timeout: float) -> Iterator[Any]:
+    home, running, face = _bind(classes, listeners, grace, start_timeout)
     scope, hosts, error = CancelScope(), [], None
 
     def host(job: _Job, done: threading.Event) -> None:
@@ -99,7 +105,7 @@ def run_on_threads(classes: Classes, listeners: Sequence[Any], grace: float) -> 
             thread.start()
             hosts.append((thread, done))
         with scope:
-            ThreadCall.complete(ThreadCall(home, running._until_started).wait())
+            ThreadCall.complete(ThreadCall(home, running._start).wait())
             running._raise_error()
             yield face
     except BaseException as raised:  # noqa: ASYNC103, BLE001 - it is raised after the listeners have stopped

@@ -111,13 +111,16 @@ class ServerWatch:
         return False
 
     async def run(self, has_subscriptions: Callable[[], bool]) -> None:
-        """Check on request, and at intervals while subscriptions are open: their calls may be with an old server."""
+        """Check on request, and at intervals while subscriptions are open: their calls may be with an old server.
+
+        Checks also continue after a failed call or check, so that `is_failing` follows the server without a request.
+        """
         began = trio.current_time()
         while True:
             with trio.move_on_at(began + self._interval):
                 await self._wanted.wait()
             began = trio.current_time()
-            if self._wanted.is_set() or has_subscriptions():
+            if self._wanted.is_set() or has_subscriptions() or self._is_doubted or self._problem:
                 await self._check()
 
     async def _check(self) -> None:

@@ -135,6 +135,9 @@ class GrpcSession(Session):
         if self.requests.get(correlation) is not request:
             return
         del self.requests[correlation]
+        if request.state is SENT and request.operation.is_in_background:
+            # Without a subscription, an unanswered measurement is the only sign of a frozen server behind a proxy.
+            self.watch.doubt()
         self._cancel_exchanges(correlation)
         if appends := self._appends.get((request.credentials, request.operation.require_master is not False)):
             appends.forget(correlation)

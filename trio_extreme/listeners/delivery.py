@@ -9,10 +9,12 @@ from typing import Any, NamedTuple
 
 import trio
 
+from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.drivers.callers import find_caller
 from trio_extreme.checkpoints.transactional import TransactionAborted
 from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.error_handling import Append, GuardedHandler
+from trio_extreme.listeners.handler_errors import HandlerErrors
 from trio_extreme.listeners.handlers import STOP, InTurn, UnusableHandler
 from trio_extreme.listeners.on_error import DeadLetter, OnError, Stop
 from trio_extreme.listeners.progress import Progress
@@ -41,14 +43,23 @@ class CheckpointedHandler(GuardedHandler):
         run: CheckpointedRun[Progress],
         decode_retries: DecodeRetries,
         *,
+        errors: HandlerErrors,
         add_dead_letter: Callable[[Event, Exception], Awaitable[None]] | None,
     ) -> None:
         progress = run.progress
         self.progress = progress
         super().__init__(
-            call, on_error, append, run, decode_retries, name=progress.name, is_of_log=progress.stream == ALL
+            call,
+            on_error,
+            append,
+            run,
+            decode_retries,
+            errors=errors,
+            name=progress.name,
+            is_of_log=progress.stream == ALL,
         )
         self._handling = progress.handling
+        self._checkpointed_run = run
         self._add_dead_letter = add_dead_letter
 
     async def try_once(self, call: Callable[[Any], Awaitable[object]], batch: list[Event]) -> bool:
@@ -66,6 +77,11 @@ class CheckpointedHandler(GuardedHandler):
             return False
         finally:
             del self._unfinished[call]
+
+    def _note_if_transient(self, given: Any, error: Exception) -> None:
+        super()._note_if_transient(given, error)
+        if isinstance(error, DatabaseUnavailable):
+            self._checkpointed_run.note_lost_transaction(given[0] if isinstance(given, list) else given)
 
     def _is_of_event(self, error: Exception) -> bool:
         if isinstance(error, TransactionAborted):

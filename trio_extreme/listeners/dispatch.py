@@ -19,6 +19,7 @@ from trio_extreme.listeners.delivery import (
     SharedCheckpointDelivery,
     SharedTransactionDelivery,
 )
+from trio_extreme.listeners.handler_errors import HandlerErrors
 from trio_extreme.listeners.handlers import Handlers, InTurn
 from trio_extreme.listeners.on_error import Park, last_resort, max_retries
 from trio_extreme.listeners.options import ListenerOptions
@@ -52,6 +53,7 @@ class Dispatcher:
             handle = without_own_links(handle, options.name)
         outer = InTurn(handle) if splits_batches and is_transactional else handle
 
+        errors = HandlerErrors(run.waits.who, options.handle)
         self._progress = run.progress
         self.decode_retries = DecodeRetries(max_retries(options.on_error), run.note_error)
         self.queues: KeyQueues | None = None
@@ -64,6 +66,7 @@ class Dispatcher:
                 handle=outer,
                 takes_lists=options.batch is not None,
                 decode_retries=self.decode_retries,
+                errors=errors,
             )
         self.handler = CheckpointedHandler(
             partial(self._transact, outer) if is_transactional else outer,
@@ -71,6 +74,7 @@ class Dispatcher:
             options.append,
             run,
             self.decode_retries,
+            errors=errors,
             add_dead_letter=None if self.queues is None else self.queues.add_failed,
         )
 

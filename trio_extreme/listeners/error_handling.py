@@ -12,6 +12,7 @@ import trio
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.errors import NotMaster
+from trio_extreme.listeners.handler_errors import HandlerErrors
 from trio_extreme.listeners.handlers import STOP, UnusableHandler, call_handler
 from trio_extreme.listeners.on_error import OnError, Park, Retry, Stop, decide
 from trio_extreme.listeners.parking import parked_link
@@ -46,6 +47,7 @@ class GuardedHandler:
         run: Run,
         decode_retries: DecodeRetries,
         *,
+        errors: HandlerErrors,
         name: str,
         is_of_log: bool,
     ) -> None:
@@ -61,7 +63,8 @@ class GuardedHandler:
         self._name = name
         self._waits = run.waits
         self._is_of_log = is_of_log
-        self._retries = Retries(run.waits)
+        self._retries = Retries(run.waits, errors)
+        self._errors = errors
         self._decode_retries = decode_retries
         # The event or list of each call that has not finished, under the key of its wait.
         self._unfinished: dict[object, Any] = {}
@@ -127,6 +130,7 @@ class GuardedHandler:
     def _note_failure(self, given: Any, error: Exception, retries: int) -> OnError | NakAction:
         """Record a failure of the handler, and return the policy for it."""
         self.run.note_failed_call(error)
+        self._errors.log(given, error)
         event = given[0] if isinstance(given, list) else given
         return decide(self._on_error, retries, event, is_of_log=self._is_of_log)
 
@@ -171,6 +175,5 @@ class GuardedHandler:
 
     def _log(self, action: str, given: Any, error: Exception) -> None:
         # The error's text may quote the event's data, so it is not logged. It is in the listener's `status`.
-        logger.error(
-            "listener %r %s %s, whose handler raised %s", self._name, action, describe(given), type(error).__name__
-        )
+        msg = "listener %r %s %s, whose handler raised %s. %s"
+        logger.error(msg, self._name, action, describe(given), type(error).__name__, self._errors.hint(given))

@@ -15,6 +15,7 @@ from trio_extreme.errors import DropReason, InvalidArgument, SubscriptionDropped
 from trio_extreme.listeners.handlers import STOP, check_awaitable, check_handler
 from trio_extreme.listeners.missing_projections import expecting_stream
 from trio_extreme.listeners.retry_logging import Outage, logger
+from trio_extreme.listeners.source import has_server
 from trio_extreme.listeners.stalls import HANDLER, Waits
 from trio_extreme.listeners.status import ListenerState, ListenerStatus
 from trio_extreme.model.filters import Filter
@@ -101,7 +102,7 @@ class FanoutListener:
             self._running = False
 
     def _snapshot(self) -> ListenerStatus:
-        state = ListenerState.LIVE if self._conn.is_connected else ListenerState.OFFLINE
+        state = ListenerState.LIVE if has_server(self._conn) else ListenerState.OFFLINE
         state = state if self._running else ListenerState.STOPPED
         return ListenerStatus(state, None, None, None, None, None, self._handled, 0.0, 0, self._waits.stalled_since)
 

@@ -15,12 +15,15 @@ from trio_extreme.client.validation import check_connection
 from trio_extreme.errors import InvalidArgument, TooManyConsumers, TrioExtremeError, refuse
 from trio_extreme.listeners.delivery import MAX_CONCURRENCY
 from trio_extreme.listeners.error_handling import GuardedHandler
+from trio_extreme.listeners.handler_errors import HandlerErrors
 from trio_extreme.listeners.handlers import UnusableHandler, check_handler, check_parameters
 from trio_extreme.listeners.missing_projections import expecting_stream
 from trio_extreme.listeners.on_error import DeadLetter, OnError, Park, Retry, last_resort, max_retries
 from trio_extreme.listeners.parking import MAX_REASON, is_parked_by
+from trio_extreme.listeners.redeliveries import Redeliveries
 from trio_extreme.listeners.retry_logging import RETRY_DELAY, Outage, logger
 from trio_extreme.listeners.run import Run
+from trio_extreme.listeners.source import has_server
 from trio_extreme.listeners.stalls import Waits
 from trio_extreme.listeners.status import ListenerState, ListenerStatus, Rate
 from trio_extreme.listeners.undeclared import DecodeRetries
@@ -51,7 +54,7 @@ class GroupListener:
     - `concurrency`: the number of events to handle at a time
     - `in_flight`: the maximum number of unacknowledged events that the listener holds. The default is twice
       `concurrency`. Each event must be finished within the group's `message_timeout`, including its retries and the
-      time that it waits for a free handler
+      time that it waits for a free handler. The listener logs a WARNING if an event comes again after such a timeout
     - `on_error`: `Retry`, `Skip`, `Park`, `Stop` or None, as for `Listener`, or a `NakAction`. `Park()` tells the group
       to park the event. The default is to retry three times and then park. With None, the listener nacks the event with
       RETRY, and `run` raises the handler's exception
@@ -89,6 +92,7 @@ class GroupListener:
         check_handler(handle)
         check_parameters(handle, "event")
         self._conn = conn
+        self._in_flight = in_flight
         self._name = f"{stream}::{group}"
         self._is_of_log = stream == ALL
         self._expected = partial(expecting_stream, conn, stream, credentials)
@@ -108,9 +112,11 @@ class GroupListener:
             self._append,
             run,
             self._decode_retries,
+            errors=HandlerErrors(self._waits.who, self._handle),
             name=self._name,
             is_of_log=self._is_of_log,
         )
+        self._redeliveries = Redeliveries(self._conn, self._waits.who, self._in_flight, self._concurrency)
         self._run = run
 
     def __repr__(self) -> str:
@@ -127,7 +133,7 @@ class GroupListener:
         run = self._run
         handled = run.handled
         return ListenerStatus(
-            state=run.state if run.is_stopped or self._conn.is_connected else ListenerState.OFFLINE,
+            state=run.state if run.is_stopped or has_server(self._conn) else ListenerState.OFFLINE,
             place=None,
             end=None,
             lag_events=None,
@@ -232,6 +238,7 @@ class GroupListener:
         if self._is_of_log and is_parked_by(event, self._name):
             await events.ack(event)
             return
+        self._redeliveries.note_received(event)
         try:
             is_handled = await self._handler.handle(event)
         except UnusableHandler as error:
@@ -241,6 +248,8 @@ class GroupListener:
             self._rate.sample(self._run.handled)
             self._run.note_handled(1)
             await events.ack(event)
+        else:
+            self._redeliveries.note_returned(event)
 
 
 class _GroupHandler(GuardedHandler):

@@ -243,11 +243,11 @@ class Lag:
             first = handled + 1 if oldest is None else oldest.checkpoint
             events = (buffered if is_live else None) if end is None else max(0, end - first + 1)
         if events == 0:
-            return Measure(self._progress.last_handled, 0, 0.0) if self._source.conn.is_connected else Measure()
+            return Measure(self._progress.last_handled, 0, 0.0) if self._source.has_server else Measure()
         # If the next event has not been seen yet, the one before it is about as old.
         if oldest is None and events and backlog is not None:
             oldest = backlog.first
-        if oldest is None and self._source.conn.is_connected:
+        if oldest is None and self._source.has_server:
             oldest = self._last_read
         return Measure(end, events, None if oldest is None else age_of(oldest))
 

@@ -292,7 +292,7 @@ class Listener:
             )
         await self._runner.rebuild(clear)
 
-    async def reached(self, written: WriteResult | int | Position) -> None:
+    async def reached(self, written: WriteResult | int | Position | None) -> None:
         """Wait until this listener has handled what was written, for example before you query its read model.
 
         `written` is the result of an append or a command for its stream (for a listener to the log, for any stream), or
@@ -300,6 +300,8 @@ class Listener:
         waits while the listener is paused or offline. A waiting replica, and a listener that was never started, go by
         the checkpoint that the working one has stored. After a `rebuild` by any replica, it waits until the events were
         handled again. Raises `SubscriptionDropped` if the listener ends before, or has ended.
+
+        None, which `Connection.last_number` returns for an empty stream, is reached at once.
 
         An event that the listener never gets counts as handled when no other one is left before it: because the filter
         leaves it out, because it was deleted, or because there is none at a position in the log, such as
@@ -310,6 +312,9 @@ class Listener:
         handler it raises `RuntimeError` if it would have to wait for that handler.
         """
         check_run(self._owner)
+        if written is None:
+            await trio.lowlevel.checkpoint()
+            return
         checkpoint = await self._source.checkpoint_of(written)
         if not self._runner.holds_up(_caller(), checkpoint):
             await self._runner.reached(checkpoint)

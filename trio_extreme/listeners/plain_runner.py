@@ -18,7 +18,7 @@ from typing import Any
 
 import trio
 
-from trio_extreme.checkpoints.base import CheckpointMoved, DatabaseUnavailable
+from trio_extreme.checkpoints.base import CheckpointMoved, Checkpoints, DatabaseUnavailable
 from trio_extreme.checkpoints.sql.driver_store import lock_timeout_of
 from trio_extreme.checkpoints.sql.session import Session
 from trio_extreme.checkpoints.sql.store import own_session
@@ -27,7 +27,8 @@ from trio_extreme.listeners.dead_letters.monitor import LOOKING
 from trio_extreme.listeners.dead_letters.queues import KeyRange
 from trio_extreme.listeners.dispatch import Dispatcher
 from trio_extreme.listeners.handlers import Handler, call_handler
-from trio_extreme.listeners.lag import Backlog, Lag
+from trio_extreme.listeners.lag import Backlog, Lag, Measure
+from trio_extreme.listeners.new_names import report_new_name
 from trio_extreme.listeners.options import PlainOptions
 from trio_extreme.listeners.partitions.layouts import entity_of
 from trio_extreme.listeners.progress import Progress, is_before
@@ -95,13 +96,14 @@ class PlainRunner(Runner):
         self._stored_at_loss = self.progress.stored
         # True while the listener gives up its lock, or stays without it, because it has lost the server.
         self._is_cut_off = False
+        self._has_reported_new_name = False
         self.current = run
 
     @property
     def status(self) -> ListenerStatus:
         run = self.current
         handled = run.handled
-        lag = self.lag.measure(is_live=run.has_all_stored)
+        lag = Measure() if run.is_ahead else self.lag.measure(is_live=run.has_all_stored)
         return ListenerStatus(
             state=self.source.unless_offline(run.state),
             place=run.progress.last_handled,
@@ -122,7 +124,8 @@ class PlainRunner(Runner):
 
     def activities(self) -> dict[int, Activity]:
         is_retrying = bool(self._dispatcher.handler.retried)
-        return {0: Activity(self.progress.checkpoint, self.lag.oldest, self.current.last_error, is_retrying)}
+        run = self.current
+        return {0: Activity(self.progress.checkpoint, self.lag.oldest, run.last_error, is_retrying, run.failure)}
 
     async def finish(self) -> None:
         run = self.current
@@ -376,11 +379,20 @@ class PlainRunner(Runner):
         """Load the checkpoint, or set the one that `start` asks for."""
         await self.progress.load(self.source.before_start)
         self.progress.warn_of_other_filter()
+        if self.progress.stored is None and not self._has_reported_new_name:
+            self._has_reported_new_name = True
+            await report_new_name(self._options, self.neighbours, self._load_all_checkpoints)
         if self.progress.checkpoint is None and self.source.start is END:
             # Stored at once: the next process would find another end.
             self.progress.start_after(await self.source.find_end(self.waits.who))
             await self.progress.store()
         await self._load_dead_letters()
+
+    async def _load_all_checkpoints(self) -> dict[str, str]:
+        store = self._options.checkpoints
+        # A store of the user's need not have the base class.
+        with self.waits.of("its store to list the checkpoints"):
+            return await store._load_all(self._options.name) if isinstance(store, Checkpoints) else {}
 
     async def _store_last_checkpoint(self) -> None:
         # Raising would hide the exception that ends the listener.
@@ -442,6 +454,7 @@ class PlainRunner(Runner):
         """Handle events until the stop signal is set."""
         run = self.current
         run.catch_up()
+        run.note_subscribed()
         async with self.delivery.opened(), self.source.subscribe(after=self.progress.checkpoint) as events:
             self.lag.follow(events)
             try:
@@ -471,6 +484,8 @@ class PlainRunner(Runner):
         with run.wakeup.until(deadline):
             items = await (events.next_list_with_notices() if run.has_all_stored else self._read(events))
         self.lag.stop_receiving()
+        if items:
+            run.note_received(items[0])
         # `CaughtUp` follows `StreamMissing`, and must come before any event that is appended after the start.
         if items and not isinstance(items[0], StreamMissing):
             run.report_started()

@@ -11,6 +11,7 @@ from typing import TypeVar
 
 import trio
 
+from trio_extreme.listeners.handler_errors import HandlerErrors
 from trio_extreme.listeners.stalls import HANDLER, Waits, describe
 from trio_extreme.net.reminders import PATIENCE, Reminder
 from trio_extreme.operations.base import UNAVAILABLE
@@ -78,7 +79,7 @@ class Outage:
                 await trio.sleep(RETRY_DELAY)
 
 
-def log_further_error(who: str, error: Exception) -> None:
+def log_further_error(who: str, error: BaseException) -> None:
     """Log an error that came while another one was ending a listener."""
     logger.error("%s also failed with %s", who, type(error).__name__)
 
@@ -86,8 +87,9 @@ def log_further_error(who: str, error: Exception) -> None:
 class Retries:
     """Logs the failures of a handler that `Retry` calls again."""
 
-    def __init__(self, waits: Waits) -> None:
+    def __init__(self, waits: Waits, errors: HandlerErrors) -> None:
         self._waits = waits
+        self._errors = errors
         self._series: _Series | None = None
         self._failed_at = -inf
 
@@ -103,15 +105,16 @@ class Retries:
         # Further retries of one event with the same cause are not logged here, because `Waits` reports that stall.
         elif (retries and cause == self._series.cause) or not self._series.is_to_be_logged(cause):
             return
-        msg = "%s retries %s, whose handler raised %s\n%s"
-        logger.warning(msg, self._waits.who, describe(given), type(error).__name__, cause)
+        msg = "%s retries %s, whose handler raised %s\n%s\n%s"
+        logger.warning(msg, self._waits.who, describe(given), type(error).__name__, cause, self._errors.hint(given))
 
 
 class Tracebacks:
     """Logs the tracebacks of dead letters: the first, each new cause, and then with decreasing frequency."""
 
-    def __init__(self, who: str) -> None:
+    def __init__(self, who: str, errors: HandlerErrors) -> None:
         self._who = who
+        self._errors = errors
         self._series: _Series | None = None
 
     def note(self, event: object, error: Exception) -> None:
@@ -120,9 +123,8 @@ class Tracebacks:
             self._series = _Series(cause)
         elif not self._series.is_to_be_logged(cause):
             return
-        logger.warning(
-            "%s has the dead letter %s, whose handler raised %s\n%s", self._who, event, type(error).__name__, cause
-        )
+        msg = "%s has the dead letter %s, whose handler raised %s\n%s\n%s"
+        logger.warning(msg, self._who, event, type(error).__name__, cause, self._errors.hint(event))
 
 
 def _traceback(error: BaseException) -> str:

@@ -10,10 +10,13 @@ from typing import Generic, TypeVar
 
 import trio
 
-from trio_extreme.listeners.progress import Progress
+from trio_extreme.errors import CheckpointBeyondEnd
+from trio_extreme.listeners.progress import Progress, is_before
 from trio_extreme.listeners.signals import StopSignal, Wakeup
 from trio_extreme.listeners.stalls import Waits
-from trio_extreme.listeners.status import ListenerState
+from trio_extreme.listeners.status import Failure, ListenerState
+from trio_extreme.model.events import Event
+from trio_extreme.model.notices import AheadOfServer, Notice, Reconnected
 
 P_co = TypeVar("P_co", bound=Progress, covariant=True)
 
@@ -67,6 +70,7 @@ class Run:
         self._is_working = False
         self._is_finishing = False
         self._has_ended = False
+        self._is_ahead = False
         self._idle = trio.Event()
         self._idle.set()
         self._handled: int = 0 if previous is None else previous.handled
@@ -224,6 +228,23 @@ class Run:
         if self._parent is not None:
             self._parent.note_failed_call(error)
 
+    @property
+    def is_ahead(self) -> bool:
+        """True while the checkpoint is past the server's end, so that new events are skipped."""
+        return self._is_ahead
+
+    def note_subscribed(self) -> None:
+        self._is_ahead = False
+
+    def note_received(self, item: object) -> None:
+        """Look at a notice from the subscription, or at the first of its events."""
+        if isinstance(item, AheadOfServer):
+            self._is_ahead = True
+            self.note_error(CheckpointBeyondEnd(self.waits.who, item.ours, item.servers_last))
+        elif self._is_ahead and (isinstance(item, Reconnected) or not isinstance(item, Notice)):
+            # After a reconnect, the subscription compares the checkpoint with the server's end again.
+            self._is_ahead = False
+
     def note_handled(self, events: int) -> None:
         self._handled += events
 
@@ -241,6 +262,22 @@ class CheckpointedRun(Run, Generic[P_co]):
     ) -> None:
         super().__init__(progress.waits, task_status, previous=previous, parent=parent)
         self.progress = progress
+        # The failure, and the number of the checkpoint's rollbacks at that time.
+        self._failure: tuple[Failure, int] | None = None
+
+    @property
+    def failure(self) -> Failure | None:
+        """The event whose transaction has lost its database, until any replica gets the checkpoint past it."""
+        if (known := self._failure) is None:
+            return None
+        failure, rollbacks = known
+        is_open = rollbacks == self.progress.rollbacks and is_before(self.progress.checkpoint, failure.checkpoint)
+        return failure if is_open else None
+
+    def note_lost_transaction(self, event: Event) -> None:
+        if self.failure is None:
+            failure = Failure(event.stream, event.number, event.checkpoint, trio.current_time())
+            self._failure = failure, self.progress.rollbacks
 
     @property
     def handled(self) -> int:

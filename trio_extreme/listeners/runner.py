@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import AbstractAsyncContextManager, contextmanager
 from copy import deepcopy
 from functools import partial
 from math import inf
@@ -63,10 +63,20 @@ class Runner(ABC):
         self.waits = waits
         self.waiters = waiters
         self.has_run = False
+        #: In the block of `run_listeners`, the names of all listeners of that block that have the same store.
+        self.neighbours: frozenset[str] | None = None
         self._resets = ResetWatch(options.source, waits.who, self._note_error)
         # The event that `reached` has found to be unhandled, and the time at which it asked the server.
         self._blocker: Event | None = None
         self._asked_at = -inf
+
+    @contextmanager
+    def among(self, neighbours: Iterable[str]) -> Iterator[None]:
+        self.neighbours = frozenset(neighbours)
+        try:
+            yield
+        finally:
+            self.neighbours = None
 
     def _note_error(self, error: Exception) -> None:
         self.current.note_error(error)

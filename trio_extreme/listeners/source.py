@@ -58,6 +58,12 @@ class Frontier(NamedTuple):
         return bool(checkpoint <= self.checkpoint if self.event is None else checkpoint < self.checkpoint)
 
 
+def has_server(conn: Connection) -> bool:
+    """Return whether the server responds, as far as is known. A connection to a proxy stays open without the server."""
+    session = conn._engine.current.alive
+    return conn.is_connected and session is not None and not session.is_unanswered
+
+
 class Source:
     """The events of one listener. Raises `InvalidArgument` for options that its subscription would refuse."""
 
@@ -118,7 +124,7 @@ class Source:
     def unless_offline(self, state: ListenerState) -> ListenerState:
         """Return OFFLINE instead of a state that needs the server, if there is none."""
         needs_server = state in (ListenerState.CATCHING_UP, ListenerState.LIVE, ListenerState.WAITING)
-        return ListenerState.OFFLINE if needs_server and not self.conn.is_connected else state
+        return ListenerState.OFFLINE if needs_server and not self.has_server else state
 
     def subscribe(self, *, after: Any = None, start: Any = START) -> CatchUpSubscription[Any]:
         if after == BEFORE_FIRST:
@@ -184,12 +190,13 @@ class Source:
         """Return whether a stream has reached an event number, or has a tombstone or a truncation that covers it."""
         try:
             last = await self.conn.last_number(stream, credentials=self._credentials)
-            if last is not None and last >= number:
-                return True
-            metadata = await self.conn.get_metadata(stream, credentials=self._credentials)
+            return (last is not None and last >= number) or await self.first_untruncated(stream) > number
         except StreamDeleted:
             return True
-        return (metadata.truncate_before or 0) > number
+
+    async def first_untruncated(self, stream: str) -> int:
+        metadata = await self.conn.get_metadata(stream, credentials=self._credentials)
+        return metadata.truncate_before or 0
 
     async def find_end(self, who: str) -> int | Position:
         """Return the checkpoint of the last event. `who` waits for a server that is offline."""
@@ -219,9 +226,7 @@ class Source:
 
     @property
     def has_server(self) -> bool:
-        """Whether the server answers, as far as is known. A connection to a proxy stays open without it."""
-        session = self.conn._engine.current.alive
-        return self.conn.is_connected and session is not None and not session.is_unanswered
+        return has_server(self.conn)
 
     async def ping(self) -> bool:
         """Return whether the server answers within a few seconds."""

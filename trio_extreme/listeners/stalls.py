@@ -116,6 +116,11 @@ class Waits:
                 await trio.sleep(_INTERVAL)
                 self._look()
 
+    def describe_oldest(self) -> str | None:
+        for what, subject in self._current().values():
+            return what.format(describe(subject))
+        return None
+
     def _current(self) -> dict[object, _Entry]:
         answers = filter(None, [probe() for probe in self._probes])
         return self.open | {answer: ("{}", answer) for answer in answers}

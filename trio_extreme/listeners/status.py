@@ -66,8 +66,8 @@ class ListenerStatus:
       a standby always counts up to one page. For `$all`, it is None while the listener is catching up at full speed
     - `lag_seconds`: the age of the oldest event left to handle, or 0 if there is none
     - `last_error`: the last exception that the handler or an overridden `EventTypes.decode` raised, the last
-      `DatabaseUnavailable`, or a `CheckpointError` that reports a full dead-letter queue, the reset of a projection, or
-      a failed function after a commit
+      `DatabaseUnavailable`, or a `CheckpointError` that reports a full dead-letter queue, the reset of a projection, a
+      checkpoint past the server's end, or a failed function after a commit
     - `handled`, `errors`: the number of handled events and of failed handler calls since the listener was created
     - `per_second`: the number of events handled per second, averaged over the last ten seconds
     - `stalled_since`: the time in UTC at which the oldest current stall began, or None if there is no stall. A stall is
@@ -98,6 +98,15 @@ class ListenerStatus:
     dead_letter_seconds: float | None = None
 
 
+class Failure(NamedTuple):
+    """An event that has failed, and the time of its first failure."""
+
+    stream: str
+    number: int
+    checkpoint: int | Position
+    since: float
+
+
 class Activity(NamedTuple):
     """The current work of a partition, or of a listener without partitions."""
 
@@ -106,6 +115,7 @@ class Activity(NamedTuple):
     oldest: Event | None
     last_error: Exception | None
     is_retrying: bool
+    failure: Failure | None
 
 
 class Rate:

@@ -131,7 +131,12 @@ class NewEvent:
         return UUID(bytes_le=self.id_bytes)
 
     def __repr__(self) -> str:
-        return f"<NewEvent {self.type} {self.id}, {len(self.data)} bytes>"
+        return f"<NewEvent {printable(self.type)} {self.id}, {len(self.data)} bytes>"
+
+
+def printable(name: str) -> str:
+    """Escape the control characters in a stream name or an event type, with which it could forge lines of a log."""
+    return name if name.isprintable() else repr(name)[1:-1]
 
 
 def _id_or_time(value: object) -> str:
@@ -281,7 +286,7 @@ class RecordedEvent:
         return record.event_stream_id, self.number, record.event_id
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.stream}/{self.number} {self.type}>"
+        return f"<{type(self).__name__} {printable(self.stream)}/{self.number} {printable(self.type)}>"
 
 
 class Event(RecordedEvent):

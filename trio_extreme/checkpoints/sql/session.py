@@ -167,6 +167,10 @@ class Session(ABC):
             return move.old
         return await self.run_own(self._load)
 
+    async def load_all(self) -> dict[str, str]:
+        """Return the texts of all rows of the table, by name."""
+        return dict(await self.query(f"SELECT name, checkpoint FROM {self.table}"))  # noqa: S608 - our table
+
     async def replace(self, name: str, checkpoint: str) -> str | None:
         """Lock a checkpoint and write it, in the open transaction. Return the one that was stored before."""
         return await self.run_own(self._replace, name, checkpoint)

@@ -90,6 +90,10 @@ class SqlCheckpoints(TransactionalCheckpoints[Db]):
         """
         return self._holder(name).open_transaction(Move(old, new))
 
+    async def _load_all(self, name: str) -> dict[str, str]:
+        session = self._holders.get(name)
+        return {} if session is None else await session.load_all()
+
     def _holder(self, name: str) -> Session:
         if name not in self._holders:
             msg = f"only the holder of checkpoint {name!r} can store it: use async with checkpoints.hold({name!r})"

@@ -30,6 +30,7 @@ from trio_extreme.errors import CheckpointError, TrioExtremeError
 from trio_extreme.listeners.dead_letters.monitor import LOOKING, Monitor, QueueFull
 from trio_extreme.listeners.dead_letters.reading import read_again
 from trio_extreme.listeners.dead_letters.schedule import FIRST_DELAY, BlockedKey, Schedule
+from trio_extreme.listeners.handler_errors import HandlerErrors
 from trio_extreme.listeners.handlers import STOP, UnusableHandler, call_handler
 from trio_extreme.listeners.partitions.layouts import hash_of
 from trio_extreme.listeners.progress import is_before
@@ -39,7 +40,7 @@ from trio_extreme.listeners.source import Source
 from trio_extreme.listeners.transactions import TransactionalProgress
 from trio_extreme.listeners.undeclared import DecodeRetries, is_of_undeclared_type
 from trio_extreme.model.backoff import backoff
-from trio_extreme.model.events import Event
+from trio_extreme.model.events import Event, printable
 from trio_extreme.operations.base import UNAVAILABLE
 
 logger = logging.getLogger("trio_extreme.listeners")
@@ -100,6 +101,7 @@ class KeyQueues:
         handle: _Handle,
         takes_lists: bool,
         decode_retries: DecodeRetries,
+        errors: HandlerErrors,
     ) -> None:
         self._run = run
         self._progress = run.progress
@@ -110,7 +112,8 @@ class KeyQueues:
         self._takes_lists = takes_lists
         self._decode_retries = decode_retries
         self._schedule = Schedule()
-        self._tracebacks = Tracebacks(run.waits.who)
+        self._tracebacks = Tracebacks(run.waits.who, errors)
+        self._errors = errors
         self._outage = Outage(run.waits.who, "the server to send a dead letter's event")
         self._break_ends = -inf
         # Seconds that new events get after the next load, because a retry has ended with the loss of the database.
@@ -356,6 +359,7 @@ class KeyQueues:
             if isinstance(error, CheckpointError | UnusableHandler) and not isinstance(error, TransactionAborted):
                 raise
             self._run.note_failed_call(error)
+            self._errors.log(event, error)
             self._tracebacks.note(event, error)
             return error
         if outcome is STOP:
@@ -374,13 +378,13 @@ class KeyQueues:
     async def _mark_gone(self, head: Row) -> None:
         await self._update(head._replace(is_gone=True))
         msg = "%s cannot retry its dead letter %s/%d, because the server no longer has it. Later events are not blocked"
-        logger.error(msg, self._progress.waits.who, head.stream, head.number)
+        logger.error(msg, self._progress.waits.who, printable(head.stream), head.number)
 
     async def _store_failure(self, head: Row, error: Exception) -> None:
         if (name := type(error).__name__) != head.error and not is_of_undeclared_type(error):
             await self._update(head._replace(error=name))
             msg = "%s keeps its dead letter %s/%d, whose retry raised %s"
-            logger.error(msg, self._progress.waits.who, head.stream, head.number, name)
+            logger.error(msg, self._progress.waits.who, printable(head.stream), head.number, name)
 
     async def _update(self, row: Row) -> None:
         with self._progress.waits.of("its store to update a dead letter"):

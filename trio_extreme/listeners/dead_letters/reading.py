@@ -11,7 +11,7 @@ import trio
 from trio_extreme.checkpoints.sql.dead_letters import Row
 from trio_extreme.errors import TrioExtremeError
 from trio_extreme.listeners.source import Source
-from trio_extreme.model.events import Event
+from trio_extreme.model.events import Event, printable
 from trio_extreme.model.values import ALL
 from trio_extreme.operations.reading import RECREATION_TIMEOUT
 
@@ -36,8 +36,8 @@ async def read_again(source: Source, row: Row, waited_for: set[str]) -> Event | 
         return event
     if not await _has_passed(source, row):
         raise ServerBehind(
-            f"the server has not come as far as the dead letter {row.stream}/{row.number}: wait if the server is being "
-            "restored or lags behind its leader, or connect to the server that the event came from"
+            f"the server has not come as far as the dead letter {printable(row.stream)}/{row.number}: wait if the "
+            "server is being restored or lags behind its leader, or connect to the server that the event came from"
         )
     if row.stream not in waited_for:
         # The event may have just recreated its stream.
@@ -57,7 +57,7 @@ async def report_found(source: Source, who: str, gone: Iterable[Row]) -> None:
                 logger.error(
                     "%s cannot retry its dead letter %s/%d, although the server has the event. The entry is marked as "
                     "gone, so later events of its key may have been applied without it: the read model needs a rebuild",
-                    *(who, row.stream, row.number),
+                    *(who, printable(row.stream), row.number),
                 )
                 return
 

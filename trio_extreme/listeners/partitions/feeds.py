@@ -12,15 +12,15 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from operator import attrgetter
 from typing import Any, NamedTuple
 
 import trio
 
 from trio_extreme.listeners.resets import ResetWatch
+from trio_extreme.listeners.run import Run
 from trio_extreme.listeners.source import Source
-from trio_extreme.listeners.stalls import Waits
 from trio_extreme.model.events import Event
 from trio_extreme.model.notices import CaughtUp, Checkpoint, FellBehind, Notice, Reconnected, StreamMissing
 
@@ -66,6 +66,13 @@ class Queue:
     @property
     def is_starving(self) -> bool:
         return bool(self.arrival) and not self.count
+
+    @property
+    def first(self) -> Event | None:
+        """The next event. Any thread may read it."""
+        with suppress(IndexError):
+            return self._parts[0].events[0]
+        return None
 
     def is_full(self, max_events: int) -> bool:
         return self._length >= max_events or self._size >= MAX_BYTES
@@ -146,7 +153,7 @@ class Feed:
 
 
 class Feeds:
-    """The feeds of one replica in one layout. `on_answer` is called whenever the server has sent something."""
+    """The feeds of one replica in one layout. `run` is the run of that replica."""
 
     def __init__(
         self,
@@ -155,9 +162,8 @@ class Feeds:
         partition_of: Callable[[Event], int],
         *,
         max_events: int,
-        waits: Waits,
         resets: ResetWatch,
-        on_answer: Callable[[], None],
+        run: Run,
     ) -> None:
         #: No event after this checkpoint is taken. It is set while the partitions are being aligned.
         self.limit: Any = None
@@ -165,9 +171,9 @@ class Feeds:
         self._source = source
         self._partition_of = partition_of
         self._max_events = max_events
-        self._waits = waits
+        self._waits = run.waits
         self._resets = resets
-        self._on_answer = on_answer
+        self._replica_run = run
         self._queues: set[Queue] = set()
         # Tuples, because any thread may read them.
         self._running: tuple[Feed, ...] = ()
@@ -247,6 +253,7 @@ class Feeds:
             return
         feed.start = min(queue.received for queue in feed.queues.values())
         feed.position = feed.start
+        self._replica_run.note_subscribed()
         async with self._source.subscribe(after=feed.start) as events:
             while True:
                 await self._make_room(feed)
@@ -278,6 +285,7 @@ class Feeds:
 
     def _receive(self, feed: Feed, items: Sequence[Any]) -> None:
         notice = items[0]
+        self._replica_run.note_received(notice)
         if not isinstance(notice, Notice):
             self._distribute(feed, items)
             self._advance(feed, items[-1].checkpoint)
@@ -290,7 +298,7 @@ class Feeds:
             feed.wake_gatherers()
         # `CaughtUp` follows a missing stream.
         if not isinstance(notice, StreamMissing):
-            self._on_answer()
+            self._replica_run.report_started()
 
     def _distribute(self, feed: Feed, events: Sequence[Event]) -> None:
         by_partition = defaultdict[int, list[Event]](list)

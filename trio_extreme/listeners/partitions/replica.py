@@ -13,6 +13,7 @@ from trio_extreme.checkpoints.sql.driver_store import pool_of
 from trio_extreme.checkpoints.sql.postgres.pool import Borrower
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.listeners.control import Control
+from trio_extreme.listeners.new_names import report_new_name
 from trio_extreme.listeners.partitions.feeds import MAX_EVENTS, Feeds
 from trio_extreme.listeners.partitions.layout_changes import Alignment, change_layout, other_key_error, store_start
 from trio_extreme.listeners.partitions.layouts import Layout, Stored, row_prefix
@@ -53,6 +54,7 @@ class Replica:
         *,
         resets: ResetWatch,
         on_progress: Callable[[], None],
+        neighbours: frozenset[str] | None,
     ) -> None:
         self.waits = run.waits
         self.view = view
@@ -69,6 +71,7 @@ class Replica:
         self._session: PostgresSession
         self._loss = ServerLoss(options.source, options.timeout)
         self._on_progress = on_progress
+        self._neighbours = neighbours
         self._nursery: trio.Nursery
         self._resets = resets
         self._alignment = Alignment()
@@ -192,7 +195,8 @@ class Replica:
         if stored is None:
             # Waiting for the server here would keep a replica that is cut off from leaving.
             if options.source.start is not END or options.source.has_server:
-                await store_start(options, self.pool)
+                if await store_start(options, self.pool):
+                    await report_new_name(options, self._neighbours, self._session.load_all)
                 self.wake()
             return None
         for worker, rest in rests.items():
@@ -260,9 +264,8 @@ class Replica:
             options.source,
             router,
             max_events=max_events,
-            waits=self.waits,
             resets=self._resets,
-            on_answer=self._run.report_started,
+            run=self._run,
         )
         view.feeds = layout, feeds
         return feeds

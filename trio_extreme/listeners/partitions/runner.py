@@ -52,6 +52,7 @@ class PartitionedRunner(Runner):
             self._view,
             resets=self._resets,
             on_progress=self.waiters.note_news,
+            neighbours=self.neighbours,
         )
 
     @property
@@ -61,7 +62,11 @@ class PartitionedRunner(Runner):
     def activities(self) -> dict[int, Activity]:
         return {
             number: Activity(
-                each.progress.checkpoint, each.oldest, each.run.last_error, bool(each.dispatcher.handler.retried)
+                each.progress.checkpoint,
+                each.oldest,
+                each.run.last_error,
+                bool(each.dispatcher.handler.retried),
+                each.run.failure,
             )
             for number, each in self._view.workers.items()
         }

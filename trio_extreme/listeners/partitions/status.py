@@ -154,13 +154,13 @@ class View:
         ahead = self.backlog.count
         live_position = self._live_position
         is_of_log = self._source.stream == ALL
-        if place is None:
+        if place is None or self._run.is_ahead:
             return Measure()
         if ahead is not None and ahead.first is not None and place < ahead.end:
             events = ahead.handled_at_end if is_of_log else ahead.end - place
             return Measure(None if is_of_log else ahead.end, events, age_of(ahead.first))
         ages = [age for worker in workers if (age := _lag_seconds(worker))]
-        if not self._source.conn.is_connected or (ahead is None and live_position is None):
+        if not self._source.has_server or (ahead is None and live_position is None):
             return Measure(seconds=max(ages, default=None))
         events = sum(worker.waiting for worker in workers)
         end = None if is_of_log and events else max(place, place if live_position is None else live_position)
@@ -199,7 +199,10 @@ class View:
         if worker is None:
             return PartitionStatus(number, self._source.unless_offline(self._run.state), _public(place), None, None)
         state = self._source.unless_offline(worker.run.state)
-        return PartitionStatus(number, state, _public(place), _lag_seconds(worker), worker.run.last_error)
+        # Without the server, or past its end, an empty queue does not mean that there is no lag.
+        is_known = worker.first_unhandled is not None or (self._source.has_server and not self._run.is_ahead)
+        lag_seconds = _lag_seconds(worker) if is_known else None
+        return PartitionStatus(number, state, _public(place), lag_seconds, worker.run.last_error)
 
 
 def _with_checkpoint_of(worker: Worker, stored: Stored) -> Stored:
@@ -211,7 +214,7 @@ def _with_checkpoint_of(worker: Worker, stored: Stored) -> Stored:
 
 
 def _lag_seconds(worker: Worker) -> float | None:
-    if (oldest := worker.oldest) is not None:
+    if (oldest := worker.first_unhandled) is not None:
         return age_of(oldest)
     return 0.0 if worker.run.is_live else None
 

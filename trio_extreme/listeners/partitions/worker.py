@@ -142,6 +142,12 @@ class Worker:
         return left[0] if left else None
 
     @property
+    def first_unhandled(self) -> Event | None:
+        """The event that it is handling, or else the one that waits, for example behind the retry of a dead letter."""
+        queue = self._queue
+        return self.oldest or (None if queue is None else queue.first)
+
+    @property
     def waiting(self) -> int:
         """The number of events that it has received and not handled."""
         queue = self._queue

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from typing import Any, TypeAlias, cast
 
 import trio
 
+from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.listeners.fanout import FanoutListener
 from trio_extreme.listeners.group import GroupListener
 from trio_extreme.listeners.listener import Listener
@@ -25,7 +28,7 @@ _CANCEL_TIME = 1.0
 _FAILING_TIME = 5.0
 """Seconds after which a listener is stuck on an event that has failed. Any other event gets a minute."""
 
-_NOT_WORKING = (ListenerState.WAITING, ListenerState.PAUSED, ListenerState.PATCHING, ListenerState.STOPPED)
+_HALTED = (ListenerState.PAUSED, ListenerState.PATCHING, ListenerState.STOPPED)
 
 
 @dataclass(slots=True)
@@ -54,14 +57,20 @@ class Member:
     def started(self, _: None = None) -> None:
         self.has_started.set()
 
-    async def run(self, stopping: trio.Event, grace: float) -> None:
-        """Run the listener until it ends, or has been stopped after `stopping`."""
+    async def run(self, stopping: trio.Event, grace: float, block: Sequence[AnyListener]) -> None:
+        """Run the listener until it ends, or has been stopped after `stopping`. `block` has all listeners."""
         scope = trio.CancelScope()
         async with open_plain_nursery() as nursery:
             nursery.start_soon(self._stop, stopping, grace, scope)
-            with scope:
+            with scope, self._among(block):
                 await self.listener.run(task_status=cast("trio.TaskStatus[None]", self))
             nursery.cancel_scope.cancel()
+
+    def _among(self, block: Sequence[AnyListener]) -> AbstractContextManager[None]:
+        if not isinstance(self.listener, Listener):
+            return nullcontext()
+        claims = [each._claim for each in block if isinstance(each, Listener)]
+        return self.listener._runner.among(name for name, storage in claims if storage == self.listener._claim[1])
 
     async def _stop(self, stopping: trio.Event, grace: float, scope: trio.CancelScope) -> None:
         await stopping.wait()
@@ -84,26 +93,50 @@ class Member:
         """Find out which partitions are stuck. Call it about once a second."""
         now = trio.current_time()
         sightings = {}
-        if isinstance(self.listener, Listener) and self.listener._snapshot().state not in _NOT_WORKING:
+        stuck = {}
+        state = self.listener._snapshot().state
+        if isinstance(self.listener, Listener) and state not in _HALTED:
             for number, activity in self.listener._runner.activities().items():
-                if (sighting := _sight(self._sightings.get(number), activity, now)) is not None:
+                # A standby remembers its failure, because replicas can take turns at an event that times out.
+                if (failure := activity.failure) is not None and now - failure.since >= _FAILING_TIME:
+                    stuck[number] = {"stream": failure.stream, "number": failure.number}
+                sighting = (
+                    None if state is ListenerState.WAITING else _sight(self._sightings.get(number), activity, now)
+                )
+                if sighting is not None:
                     sightings[number] = sighting
+                    if now - sighting.since >= (_FAILING_TIME if sighting.has_failed else PATIENCE):
+                        stuck[number] = sighting.event
         self._sightings = sightings
-        self._stuck = {
-            number: each.event
-            for number, each in sightings.items()
-            if now - each.since >= (_FAILING_TIME if each.has_failed else PATIENCE)
-        }
+        self._stuck = stuck
+
+    def describe_wait(self) -> str:
+        """Return what a listener that has not started is waiting for."""
+        error = self.listener._snapshot().last_error
+        if isinstance(error, DatabaseUnavailable):
+            return f"its database ({error})"
+        waits = self.listener._runner.waits if isinstance(self.listener, Listener) else None
+        return (waits and waits.describe_oldest()) or "the server"
+
+    def _find_problem(self) -> str | None:
+        """Return why the listener does not apply new events although its state says that it does."""
+        if not isinstance(self.listener, Listener):
+            return None
+        if self.listener._runner.current.is_ahead:
+            return "skips new events, because its checkpoint is past the server's end"
+        return "has a full dead-letter queue" if self.listener._runner.monitor.is_full else None
 
     def report(self) -> dict[str, Any]:
         """Return the status as JSON values, without the texts of errors. Any thread may call it."""
         status = self.listener._snapshot()
         stuck = self._stuck
+        problem = self._find_problem()
         return {
             "name": self.name,
             "state": status.state.value,
             "lag_seconds": status.lag_seconds,
-            "is_stalled": bool(stuck) or status.stalled_since is not None,
+            "is_stalled": bool(stuck or problem or status.stalled_since),
+            "problem": problem,
             "stuck_on": next(iter(stuck.values()), None),
             "last_error": _class_of(status.last_error),
             "dead_letters": status.dead_letters,

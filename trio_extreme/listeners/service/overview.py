@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable, Row
+from trio_extreme.checkpoints.sql.session import Session
 from trio_extreme.checkpoints.sql.statuses import StatusTable
 from trio_extreme.checkpoints.sql.store import OBSERVER, SqlCheckpoints, open_session
 from trio_extreme.listeners.partitions.layouts import row_name, split_layout
@@ -39,6 +40,8 @@ class PartitionView(NamedTuple):
     stuck_on: dict[str, Any] | None = None
     last_error: str | None = None
     dead_letters: int = 0
+    #: Why new events are not applied, if no other field says so.
+    problem: str | None = None
 
 
 class Overview(NamedTuple):
@@ -51,15 +54,12 @@ class Overview(NamedTuple):
 async def load_overview(store: SqlCheckpoints[Any]) -> Overview:
     """Read the tables. Raises `CheckpointError` if the database cannot be used, or has no table of checkpoints."""
     async with open_session(store, OBSERVER) as session:
-        texts = dict(await session.query(f"SELECT name, checkpoint FROM {session.table}"))  # noqa: S608 - our table
-        statuses = await StatusTable(session).read(STALE_AFTER)
+        texts = await session.load_all()
+        views = await load_reports(session)
         letters = await DeadLetterTable(session).rows_of_all()
     reports: dict[str, list[PartitionView]] = defaultdict(list)
-    for status in statuses:
-        # A later release may write another format.
-        with suppress(ValueError, LookupError, TypeError, RecursionError):
-            for view in list(_parse(json.loads(status))):
-                reports[view.listener].append(view)
+    for view in views:
+        reports[view.listener].append(view)
     partitions = {name: split_layout(text)[0].partitions for name, text in texts.items() if text}
     further = {row_name(name, number) for name, count in partitions.items() for number in range(1, count)}
     # `translate` keeps its markers among the checkpoints.
@@ -72,6 +72,16 @@ async def load_overview(store: SqlCheckpoints[Any]) -> Overview:
         ],
         letters,
     )
+
+
+async def load_reports(session: Session) -> list[PartitionView]:
+    """Return what the replicas have published lately, newest first."""
+    views: list[PartitionView] = []
+    for status in await StatusTable(session).read(STALE_AFTER):
+        # A later release may write another format.
+        with suppress(ValueError, LookupError, TypeError, RecursionError):
+            views += list(_parse(json.loads(status)))
+    return views
 
 
 def _parse(status: Any) -> Iterator[PartitionView]:
@@ -92,13 +102,19 @@ def _parse(status: Any) -> Iterator[PartitionView]:
                 bool(stuck or (report["is_stalled"] and not is_explained)),
                 stuck and {"stream": str(stuck["stream"]), "number": int(stuck["number"])},
                 error and str(error),
+                # Release 0.5 does not write this key.
+                problem=report.get("problem") and str(report["problem"]),
             )
 
 
 def _merge(name: str, count: int, reports: Sequence[PartitionView], letters: Sequence[Row]) -> Iterator[PartitionView]:
     for number in range(count):
-        known = [each for each in reports if each.partition == number and each.state in _BY_RELEVANCE]
+        of_partition = [each for each in reports if each.partition == number]
+        known = [each for each in of_partition if each.state in _BY_RELEVANCE]
         view = min(known, key=lambda each: _BY_RELEVANCE.index(each.state), default=PartitionView(name, number))
+        # Replicas can take turns at an event, so the one that has failed at it may be waiting now.
+        if not view.stuck_on and (stuck := next((each for each in of_partition if each.stuck_on), None)):
+            view = view._replace(is_stalled=True, stuck_on=stuck.stuck_on, last_error=stuck.last_error)
         own = [row for row in letters if row.key % count == number]
         error = view.last_error or next((row.error for row in own if row.error), None)
         yield view._replace(partition=None if count == 1 else number, last_error=error, dead_letters=len(own))

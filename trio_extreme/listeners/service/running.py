@@ -14,30 +14,34 @@ from typing import Any
 
 import trio
 
-from trio_extreme.errors import DropReason, InvalidArgument, SubscriptionDropped, refuse
+from trio_extreme.errors import DropReason, InvalidArgument, OperationTimedOut, SubscriptionDropped, refuse
 from trio_extreme.listeners.fanout import FanoutListener
 from trio_extreme.listeners.group import GroupListener
 from trio_extreme.listeners.listener import Listener
 from trio_extreme.listeners.retry_logging import log_further_error
 from trio_extreme.listeners.service.members import AnyListener, Member
 from trio_extreme.listeners.service.publishing import watch_and_publish
+from trio_extreme.listeners.source import has_server
 from trio_extreme.net.nursery import open_plain_nursery
 
 
 class RunningListeners:
     """The object that `run_listeners` yields. Its properties can be read from any thread."""
 
-    def __init__(self, listeners: Sequence[AnyListener], grace: float) -> None:
+    def __init__(self, listeners: Sequence[AnyListener], grace: float, start_timeout: float = inf) -> None:
         _check(listeners)
         if isinstance(grace, bool) or not isinstance(grace, int | float) or not 0 <= grace <= inf:
             refuse("grace", "a number of seconds, 0 or more", grace)
+        if isinstance(start_timeout, bool) or not isinstance(start_timeout, int | float) or not start_timeout > 0:
+            refuse("start_timeout", "a number of seconds, more than 0", start_timeout)
+        self._start_timeout = start_timeout
         self._members = [Member(listener) for listener in listeners]
         self._conn = listeners[0]._conn
         self._grace = grace
         self._stopping = trio.Event()
         #: The first error of a listener.
         self._error: BaseException | None = None
-        #: Ends the block, once that has been entered. Any thread may call it.
+        #: Ends the block. The block sets it before any job runs, and any thread may call it.
         self._on_failure: Callable[[], object] | None = None
 
     def __repr__(self) -> str:
@@ -45,24 +49,25 @@ class RunningListeners:
 
     @property
     def is_ready(self) -> bool:
-        """True while the server is connected and all listeners are running.
+        """True while the server responds, even behind a proxy, and all listeners are running.
 
         Lag, dead letters and an unavailable database do not affect the value. These conditions apply to all replicas,
         so a readiness check would take all replicas out of service at once.
         """
         has_ended = self._stopping.is_set() or any(member.has_ended.is_set() for member in self._members)
-        return self._conn.is_connected and not has_ended
+        return has_server(self._conn) and not has_ended
 
     @property
     def status(self) -> dict[str, Any]:
         """A JSON-serializable status for a health endpoint, with the keys `is_ready`, `is_connected` and `listeners`.
 
         `listeners` is a list. Each item has `name`, `state`, `lag_seconds`, `is_stalled`, `stuck_on` (the `stream` and
-        `number` of an event, or None), `last_error`, `dead_letters` and `partitions`. An error is reported only by its
-        class name, because its message may quote an event.
+        `number` of an event, or None), `problem` (another reason for a stall in words, or None), `last_error`,
+        `dead_letters` and `partitions`. An error is reported only by its class name, because its message may quote an
+        event.
         """
         listeners = [member.report() for member in self._members]
-        return {"is_ready": self.is_ready, "is_connected": self._conn.is_connected, "listeners": listeners}
+        return {"is_ready": self.is_ready, "is_connected": has_server(self._conn), "listeners": listeners}
 
     async def settle(self) -> None:
         """Wait until each `Listener` has handled all events, including the events that handlers append meanwhile.
@@ -96,7 +101,7 @@ class RunningListeners:
 
     async def _run(self, member: Member) -> None:
         try:
-            await member.run(self._stopping, self._grace)
+            await member.run(self._stopping, self._grace, [each.listener for each in self._members])
         except Exception as error:  # noqa: BLE001 - the block raises it
             self._fail(error, member.name)
             self._stop()
@@ -114,6 +119,14 @@ class RunningListeners:
         if not self._stopping.is_set():
             await watch_and_publish(self._members, until_over)
 
+    async def _start(self) -> None:
+        """Wait until the block may begin, or has to raise an error."""
+        with trio.move_on_after(self._start_timeout):
+            await self._until_started()
+        if late := [member for member in self._members if not member.has_started.is_set()]:
+            waits = "; ".join(f"listener {member.name!r} waits for {member.describe_wait()}" for member in late)
+            self._fail(OperationTimedOut(f"no start within {self._start_timeout:g} s (start_timeout): {waits}"))
+
     async def _until_started(self) -> None:
         for member in self._members:
             await member.has_started.wait()
@@ -128,9 +141,9 @@ class RunningListeners:
     def _fail(self, error: BaseException, name: str = "") -> None:
         if self._error is None:
             self._error = error
-            if self._on_failure is not None:
-                self._on_failure()
-        elif name and isinstance(error, Exception):
+            assert self._on_failure is not None
+            self._on_failure()
+        elif name:
             log_further_error(f"listener {name!r}", error)
 
     def _raise_error(self, of_block: BaseException | None = None) -> None:
@@ -146,13 +159,16 @@ class RunningListeners:
 
 @asynccontextmanager
 async def run_listeners(
-    *listeners: Listener | GroupListener | FanoutListener, grace: float = 10.0
+    *listeners: Listener | GroupListener | FanoutListener, grace: float = 10.0, start_timeout: float = inf
 ) -> AsyncIterator[RunningListeners]:
     """Run listeners for the duration of an `async with` block, and stop them gracefully when the block exits.
 
     All listeners must use the same connection. The block is entered when all listeners have started, which includes
     waiting for their database. If a listener fails, the block is cancelled and raises the first error. A listener that
     stops without an error, for example after STOP, does not end the block.
+
+    If a listener has not started after `start_timeout` seconds, the block raises `OperationTimedOut`, which says what
+    the listener was waiting for. By default there is no limit.
 
     However the block exits, the listeners of this replica shut down gracefully. They finish all events up to the last
     event that they have started, store their checkpoints, send their acks, and release their locks. Listeners that are
@@ -163,7 +179,7 @@ async def run_listeners(
 
     Raises `InvalidArgument` if two listeners have the same name and the same store.
     """
-    running = RunningListeners(listeners, grace)
+    running = RunningListeners(listeners, grace, start_timeout)
     async with open_plain_nursery() as nursery:
         for job in running._jobs():
             nursery.start_soon(_shielded, job)
@@ -171,7 +187,7 @@ async def run_listeners(
         try:
             with trio.CancelScope() as scope:
                 running._on_failure = scope.cancel
-                await running._until_started()
+                await running._start()
                 running._raise_error()
                 yield running
         except BaseException as raised:  # noqa: ASYNC103, BLE001 - it is raised after the listeners have stopped

@@ -1,0 +1,42 @@
+"""Logs the whole exception of a handler, for those who ask for it. Its message may quote the data of an event."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from functools import partial
+from inspect import unwrap
+from typing import Any
+
+from trio_extreme.listeners.handlers import Handlers
+from trio_extreme.listeners.stalls import describe
+
+logger = logging.getLogger("trio_extreme.handler_errors")
+
+
+class HandlerErrors:
+    """Describes the failures of one listener's handler. `who` names the listener."""
+
+    def __init__(self, who: str, handle: Callable[..., object]) -> None:
+        self._who = who
+        self._handle = handle
+
+    def log(self, given: Any, error: Exception) -> None:
+        # A level that this logger only inherits does not count: DEBUG for a whole program must not expose event data.
+        if logger.level != logging.NOTSET:
+            msg = "the handler %s of %s has failed at %s"
+            logger.error(msg, self._name_for(given), self._who, describe(given), exc_info=error)
+
+    def hint(self, given: Any) -> str:
+        """Return the end of a message about a failure. An error at a flush or a commit has no frame of the handler."""
+        return f"The handler is {self._name_for(given)}. To log its exceptions, set the level of {logger.name!r}"
+
+    def _name_for(self, given: Any) -> str:
+        function: Any = unwrap(self._handle)
+        if isinstance(function, Handlers):
+            event = given[0] if isinstance(given, list) else given
+            function, _ = function._by_type.get(event.type, function._otherwise)
+        while isinstance(function, partial):
+            function = function.func
+        named = function if hasattr(function, "__qualname__") else type(function)
+        return f"{getattr(named, '__module__', None)}.{named.__qualname__}"

@@ -1,0 +1,45 @@
+"""Reports a listener that starts without a checkpoint. If it was renamed, it is about to handle all events again."""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Awaitable, Callable, Mapping
+
+from trio_extreme.checkpoints.texts import filter_mark, split_mark
+from trio_extreme.listeners.options import ListenerOptions
+from trio_extreme.listeners.partitions.layouts import split_layout
+from trio_extreme.model.values import END
+
+logger = logging.getLogger("trio_extreme.listeners")
+
+_NOT_A_LISTENER = re.compile(r":(partition:[0-9]+|moved)\Z")
+"""The rows of further partitions, and the markers of `translate`."""
+
+
+async def report_new_name(
+    options: ListenerOptions, neighbours: frozenset[str] | None, load_all: Callable[[], Awaitable[Mapping[str, str]]]
+) -> None:
+    """Log the start. `neighbours` has the names that the block of `run_listeners` uses, and is None outside a block."""
+    source = options.source
+    start = "the end" if source.start is END else "the beginning" if source.before_start is None else source.start
+    unused = [
+        name
+        for name, text in ({} if neighbours is None else await load_all()).items()
+        if name not in (neighbours or ()) and not _NOT_A_LISTENER.search(name) and _is_alike(text, options)
+    ]
+    if not unused:
+        logger.info("listener %r has no checkpoint, and starts at %s of %r", options.name, start, source.stream)
+        return
+    logger.warning(
+        "listener %r has no checkpoint, and starts at %s of %r. Its store has the checkpoint %r for the same events, "
+        "which no listener of this block uses. If the listener was renamed, it does not continue from there: stop it, "
+        "and restore its name. If it is a new read model, ignore this",
+        *(options.name, start, source.stream, min(unused)),
+    )
+
+
+def _is_alike(text: str, options: ListenerOptions) -> bool:
+    """Return whether a stored text is that of a listener with the same stream and filter."""
+    checkpoint, mark = split_mark(split_layout(text)[1])
+    return (checkpoint.partition("@")[2], mark) == (options.source.stream, filter_mark(options.source.filter))

@@ -1,0 +1,54 @@
+"""Warns if a persistent subscription redelivers events because their `message_timeout` has expired.
+
+The server does not say why it redelivers an event. But if this consumer has neither nacked the event nor lost its
+connection, a timeout is the only reason left. Servers up to 3.9 do not mark redeliveries, so nothing is logged there.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import OrderedDict
+
+from trio_extreme.client.connection import Connection
+from trio_extreme.model.events import PersistentEvent
+from trio_extreme.net.reminders import Reminder
+
+logger = logging.getLogger("trio_extreme.listeners")
+
+_REMEMBERED = 1000
+"""How many events are remembered beyond those in flight. A redelivery follows its timeout within a few events."""
+
+
+class Redeliveries:
+    """The events that one run of a `GroupListener` has received lately."""
+
+    def __init__(self, conn: Connection, who: str, in_flight: int, concurrency: int) -> None:
+        self._current = conn._engine.current
+        self._who = who
+        self._in_flight = in_flight
+        self._concurrency = concurrency
+        # For the id of each event, the number of the server from which it came.
+        self._received: OrderedDict[bytes, int] = OrderedDict()
+        self._reminder: Reminder | None = None
+
+    def note_received(self, event: PersistentEvent) -> None:
+        server = self._current.servers
+        if self._received.get(event.ack_id_bytes) == server and event.retry_count:
+            self._warn(event)
+        self._received[event.ack_id_bytes] = server
+        if len(self._received) > self._in_flight + _REMEMBERED:
+            self._received.popitem(last=False)
+
+    def note_returned(self, event: PersistentEvent) -> None:
+        """Note that the listener has not acked an event, so that its redelivery is expected."""
+        self._received.pop(event.ack_id_bytes, None)
+
+    def _warn(self, event: PersistentEvent) -> None:
+        if self._reminder is not None and not self._reminder.take():
+            return
+        self._reminder = self._reminder or Reminder()
+        logger.warning(
+            "%s has received %r again, because the group's message_timeout expired before its ack. That time includes "
+            "the wait for a free handler: raise message_timeout, or lower in_flight (%d) towards concurrency (%d)",
+            *(self._who, event, self._in_flight, self._concurrency),
+        )

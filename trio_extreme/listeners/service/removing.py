@@ -1,0 +1,29 @@
+"""Removes what a listener that is no longer used has stored in its database."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable
+from trio_extreme.checkpoints.sql.store import SqlCheckpoints, open_session
+from trio_extreme.listeners.partitions.layouts import row_prefix
+from trio_extreme.listeners.service.overview import load_reports
+
+
+async def remove_listener(store: SqlCheckpoints[Any], name: str) -> int | None:
+    """Delete the checkpoints and the dead letters of a listener in one transaction.
+
+    Return the number of dead letters, or None if the listener is running. Nothing is deleted then.
+    """
+    async with open_session(store, name) as session:
+        states = [view.state for view in await load_reports(session) if view.listener == name]
+        if any(state != "stopped" for state in states) or not await session.try_lock():
+            return None
+        letters = DeadLetterTable(session)
+        async with session.open_transaction(None):
+            count = await letters.count()
+            await letters.clear()
+            for row in await session.load_all():
+                if row == name or (row.startswith(row_prefix(name)) and row.removeprefix(row_prefix(name)).isdecimal()):
+                    await session.execute(f"DELETE FROM {session.table} WHERE name = %s", row)  # noqa: S608 - our table
+        return count
