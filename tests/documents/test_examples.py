@@ -71,7 +71,7 @@ def in_template(source):
 @pytest.fixture(autouse=True)
 def log_levels():
     """An example sets the levels of loggers."""
-    loggers = [logging.getLogger(), logging.getLogger("trio_extreme")]
+    loggers = [logging.getLogger(), logging.getLogger("trio_extreme"), logging.getLogger("trio_extreme.handler_errors")]
     levels = [logger.level for logger in loggers]
     yield
     for logger, level in zip(loggers, levels, strict=True):

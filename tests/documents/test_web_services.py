@@ -8,6 +8,7 @@ import pytest
 from tests.documents.test_examples import PAGES, ROOT, examples_of, with_postgres
 from tests.examples.processes import TIMEOUT, running, serving, url_of
 from tests.support.postgres import dsn, postgres
+from tests.support.systems import refusing_port
 from trio_extreme import NewEvent, blocking
 
 __all__ = ["dsn", "postgres"]
@@ -75,21 +76,57 @@ def test_a_command_that_ends_the_listener_is_still_answered(start):
     assert replica.process.wait(TIMEOUT) != 0
 
 
-def run_the_manuals_tests(name, folder, variables, *options):
+def save_example(name, folder):
     (source,) = [source for _, source, saved_as in examples_of(ROOT / "docs/guides/asyncio.md") if saved_as == name]
     (folder / name).write_text(source, "utf-8")
+
+
+def run_the_manuals_tests(name, folder, variables, *options, code=0, outcome="2 passed"):
+    save_example(name, folder)
     with running(folder, variables, "pytest", "-p", "no:cacheprovider", *options, name) as tests:
-        assert tests.process.wait(TIMEOUT) == 0, tests.log
-    assert "2 passed" in tests.log
+        assert tests.process.wait(TIMEOUT) == code, tests.log
+    assert outcome in tests.log
+
+
+def save_service(folder, *changes):
+    """Save the service for asyncio with its `conftest.py`. Each change is a text and its replacement."""
+    sources = {
+        "sales.py": with_postgres(ROOT / "docs/guides/read-models.md")[0],
+        "web.py": programs_of(ROOT / "docs/guides/asyncio.md")[0],
+    }
+    for old, new in changes:
+        assert any(old in source for source in sources.values())
+        sources = {name: source.replace(old, new) for name, source in sources.items()}
+    for name, source in sources.items():
+        (folder / name).write_text(source, "utf-8")
+    save_example("conftest.py", folder)
+
+
+SOON = ("start_timeout=10", "start_timeout=1")
 
 
 @pytest.mark.postgres
-def test_the_service_for_asyncio_is_started_by_one_test_after_another(tmp_path, dsn, event_store_server):
-    (tmp_path / "sales.py").write_text(with_postgres(ROOT / "docs/guides/read-models.md")[0])
-    (tmp_path / "web.py").write_text(programs_of(ROOT / "docs/guides/asyncio.md")[0])
-    run_the_manuals_tests(
-        "test_web.py", tmp_path, {"TRIO_EXTREME_URL": url_of(event_store_server), "DATABASE_URL": dsn}
-    )
+def test_the_service_for_asyncio_is_started_by_one_test_after_another(tmp_path, dsn):
+    save_service(tmp_path)
+    run_the_manuals_tests("test_web.py", tmp_path, {"DATABASE_URL": dsn})
+
+
+@pytest.mark.postgres
+def test_a_typo_in_a_handler_is_an_ordinary_failure_of_its_tests(tmp_path, dsn):
+    save_service(tmp_path, ("event.body.item", "event.body.iten"))
+    run_the_manuals_tests("test_web.py", tmp_path, {"DATABASE_URL": dsn}, "-x", code=1, outcome="no attribute 'iten'")
+
+
+@pytest.mark.postgres
+def test_without_its_database_the_service_ends_and_its_tests_fail(tmp_path, event_store_server):
+    save_service(tmp_path, SOON)
+    with refusing_port() as port:
+        variables = {"DATABASE_URL": f"postgresql://shop@127.0.0.1:{port}/shop"}
+        run_the_manuals_tests("test_web.py", tmp_path, variables, "-x", code=1, outcome="waits for its database")
+        variables["TRIO_EXTREME_URL"] = url_of(event_store_server)
+        with running(tmp_path, variables, "uvicorn", "web:app", "--port", "0") as service:
+            assert service.process.wait(TIMEOUT) != 0
+    assert "(start_timeout): listener 'sales' waits for its database" in service.log
 
 
 @pytest.mark.long
