@@ -48,6 +48,8 @@ def examples_of(page):
         kind, source = block.groups()
         if kind == "python" and "def test_" in source:
             kind = "test"
+        elif kind == "python" and "def pytest_configure" in source:
+            kind = "conftest"
         elif kind == "python" and "FastAPI(" in source:
             kind = "web"
         elif kind == "python" and "DATABASE_URL" in source:

@@ -81,8 +81,15 @@ async def test_a_node_is_left_six_seconds_after_the_first_sign(monkeypatch, goss
     assert f"(its state stays {state}" in caplog.text
 
 
-async def test_a_follower_is_not_left_if_the_last_check_fails(monkeypatch):
+async def test_a_follower_is_not_left_if_the_last_check_fails(monkeypatch, caplog):
+    caplog.set_level("DEBUG")
     assert await Scene(monkeypatch, lambda time: [] if time == 18 else WITHOUT_LEADER).run(100) == 22
+    assert "has failed with" not in caplog.text
+
+
+async def test_the_reminders_grow_apart(monkeypatch, caplog):
+    await Scene(monkeypatch, lambda _: CUT_OFF, other=None).run(600)
+    assert len(caplog.records) == 5
 
 
 async def test_a_session_that_has_ended_meanwhile_is_not_left(monkeypatch, caplog):

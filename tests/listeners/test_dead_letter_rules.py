@@ -1,16 +1,16 @@
 """The rules by which dead letters are scheduled, counted and read again, each at its edge."""
 
 import logging
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from math import inf
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 import trio
 
 from tests.listeners.dead_letters import TABLE, entries_of
-from tests.listeners.test_retrying_dead_letters import A, B, bad_deploy, bank, logged, slowly, turns, version
+from tests.listeners.test_retrying_dead_letters import A, B, bad_deploy, bank, bank_on, logged, slowly, turns, version
 from tests.support.listening import run_for, running
 from trio_extreme import ALL, STOP, CheckpointError, run_listeners
 from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable, Row, Summary
@@ -130,10 +130,20 @@ async def test_the_heads_are_not_read_after_the_replicas_own_changes(watch, tabl
     table.totals = Summary()
     await poll(watch)
     watch.note_added([row(1), row(2)])
+    table.totals = Summary(2, 1000.0, 1000.0, 0)
+    await poll(watch)
     watch.note_removed(row(1), watch.reads)
     table.totals = Summary(1, 1000.0, 1000.0, 0)
     await poll(watch)
     assert table.heads.call_count == 1
+
+
+async def test_an_entry_may_be_removed_before_the_first_poll_that_finds_it(watch, table):
+    table.totals = Summary()
+    await poll(watch)
+    watch.note_added([row(1)])
+    watch.note_removed(row(1), watch.reads)
+    assert watch.entries == 0
 
 
 async def test_a_removed_entry_takes_its_requests_along(watch, table):
@@ -391,6 +401,89 @@ async def test_a_full_queue_goes_on_as_soon_as_it_has_room_and_stops_when_told(b
     assert trio.current_time() - began < 1
 
 
-async def test_a_request_before_the_first_start_finds_nothing(bank):
-    listener = bank.listener()
-    assert (await listener.retry_dead_letters(), await listener.discard_dead_letters([])) == (None, 0)
+async def test_a_request_before_the_first_start_finds_nothing(bank, conn, tmp_path):
+    await bank.write("a", rounds=1)
+    entries = await (await bad_deploy(bank)).dead_letters()
+    listener = bank_on(conn, tmp_path / "empty").listener()
+    assert (await listener.retry_dead_letters(), await listener.discard_dead_letters(entries)) == (None, 0)
+
+
+async def test_entries_can_be_discarded_after_their_checkpoint_was_deleted(bank):
+    await bank.write("a", rounds=1)
+    listener = await bad_deploy(bank)
+    bank.query("DELETE FROM trio_extreme_checkpoints")
+    assert await listener.discard_dead_letters(await listener.dead_letters()) == 1
+
+
+async def test_a_request_for_one_entry_says_that_it_is_wrongly_gone(bank, caplog):
+    await bank.write("a", rounds=1)
+    listener = await bad_deploy(bank)
+    bank.query(f"UPDATE {TABLE} SET is_gone = 1")  # noqa: S608 - constants
+    await listener.retry_dead_letters(await listener.dead_letters())
+    assert "although the server has the event" in caplog.text
+
+
+async def test_an_idle_listener_counts_no_dead_letter_as_unfinished(bank, caplog):
+    await bank.write("a", rounds=1)
+    async with run_listeners(bank.listener()):
+        await trio.sleep(1)
+    assert "may be repeated" not in caplog.text
+
+
+async def test_the_break_after_a_start_is_only_as_long_as_the_retry_that_has_failed(bank, monkeypatch):
+    await bank.write("abc", rounds=1)
+    await bad_deploy(bank)
+    bank.bad = {("account-c", 0)}
+    monkeypatch.setattr(queues.KeyQueues, "_take_break", take_break := Mock())
+    await run_for(bank.listener(slowly(bank, 1)), 3.5)
+    take_break.assert_called_once_with(pytest.approx(1))
+
+
+# --- the queues of one partition, without a listener
+
+
+@pytest.fixture
+def parts():
+    run = MagicMock(stop_signal=Mock(is_set=False, sleep=trio.sleep))
+    run.progress.checkpoint = 0
+    parts = SimpleNamespace(run=run, monitor=Mock(poll_at=inf, is_full=True), source=Mock())
+    options = {"handle": None, "takes_lists": False, "decode_retries": None, "errors": None}
+    parts.queues = queues.KeyQueues(run, parts.monitor, parts.source, Mock(), **options)
+    return parts
+
+
+@pytest.mark.parametrize(("is_inherited", "due"), [(True, -inf), (False, 1)])
+async def test_without_a_server_only_an_inherited_key_is_due(parts, is_inherited, due):
+    parts.source.conn.is_connected = False
+    parts.queues._schedule.load({1: row(1)})
+    parts.queues._schedule.keys[1].is_inherited = is_inherited
+    assert parts.queues.due == due
+
+
+async def test_a_poll_wakes_the_partition_only_if_a_key_has_become_due(parts):
+    parts.queues._schedule.postpone(row(1))
+    parts.queues._note_heads({1: row(1)})
+    assert parts.run.wakeup.set.call_count == 0
+    parts.queues._note_heads({})
+    assert parts.run.wakeup.set.call_count == 1
+
+
+async def test_without_blocked_keys_no_key_is_computed(parts):
+    assert parts.queues.transact(None, object()) is parts.run.progress.handle.return_value
+
+
+@pytest.mark.parametrize("end", ["room", "stop"])
+async def test_a_full_queue_is_tried_with_a_growing_delay_that_progress_resets(parts, end):
+    async def deliver(events):
+        calls.append((trio.current_time(), len(events)))
+        if len(calls) == 3:
+            parts.run.progress.checkpoint = 1
+        if len(calls) == 4 and end == "room":
+            return
+        parts.run.stop_signal.is_set = len(calls) == 4
+        raise QueueFull("full")
+
+    calls = []
+    parts.run.progress.waits.of.side_effect = [nullcontext(), nullcontext()]
+    await parts.queues.deliver(deliver, [SimpleNamespace(checkpoint=number) for number in (1, 2)])
+    assert calls == [(0, 2), (1, 2), (3, 2), (4, 1)]

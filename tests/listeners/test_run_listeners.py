@@ -3,6 +3,7 @@
 import json
 import logging
 from collections import Counter
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -14,6 +15,7 @@ from trio_extreme import (
     ALL,
     START,
     STOP,
+    CheckpointError,
     FanoutListener,
     Filter,
     GroupListener,
@@ -408,6 +410,38 @@ async def test_a_listener_that_has_not_started_gets_no_grace(conn, node, seen, c
     node.faults.resume()
     assert trio.current_time() < 3
     assert "has not finished" not in caplog.text
+
+
+async def test_a_listener_whose_store_hangs_at_the_start_gets_no_grace(conn, seen, monkeypatch):
+    async def load(name):
+        await trio.sleep_forever()
+
+    store = MemoryCheckpoints()
+    monkeypatch.setattr(store, "load", load)
+    with trio.move_on_after(1):
+        async with run_listeners(listen(conn, seen, checkpoints=store)):
+            pytest.fail("it has started")
+    assert trio.current_time() < 3
+
+
+async def test_a_block_that_does_not_begin_publishes_nothing(conn, seen, tmp_path, monkeypatch):
+    monkeypatch.setattr("trio_extreme.listeners.service.running.watch_and_publish", publish := AsyncMock())
+    with pytest.raises(CheckpointError):
+        async with run_listeners(listen(conn, seen, checkpoints=SqliteCheckpoints(tmp_path))):
+            pytest.fail("it has started")
+    assert publish.call_count == 0
+
+
+async def test_the_blocks_own_error_is_the_context_of_the_listeners(conn):
+    async def handle(event):
+        await trio.sleep(1)
+        raise KeyError
+
+    await conn.append("orders", NewEvent("Placed"))
+    with pytest.raises(KeyError) as raised:
+        async with run_listeners(listen(conn, handle, "orders")):
+            raise ValueError
+    assert isinstance(raised.value.__context__, ValueError)
 
 
 async def test_the_first_error_is_raised_and_a_later_one_is_logged(conn, caplog):
