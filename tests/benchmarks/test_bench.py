@@ -6,6 +6,9 @@ from pathlib import Path
 import pytest
 
 from benchmarks.cases import WORKS
+from tests.support.postgres import postgres
+
+__all__ = ["postgres"]
 
 pytestmark = pytest.mark.long
 
@@ -45,3 +48,10 @@ def test_the_node_is_measured():
 def test_copies_are_measured(option, words):
     command = [sys.executable, "-m", "benchmarks.copying", "--rounds=1", option]
     assert words in subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True).stdout
+
+
+@pytest.mark.postgres
+@pytest.mark.usefixtures("postgres")
+def test_dead_letters_are_measured():
+    command = [sys.executable, "-m", "benchmarks.dead_letters", "--keys", "10", "20"]
+    assert "draining, row reads" in subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True).stdout
