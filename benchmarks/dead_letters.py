@@ -34,7 +34,7 @@ _SESSIONS = "SELECT FROM pg_stat_activity WHERE application_name = 'trio_extreme
 
 
 class Cost(NamedTuple):
-    """What one entry costs."""
+    """The cost of one entry."""
 
     milliseconds: float
     row_reads: float
@@ -96,7 +96,9 @@ def main(arguments: list[str] | None = None) -> None:
     print(f"| per entry | {few:,} keys | {many:,} keys | ratio |\n|---|--:|--:|--:|")
     for name, one, other in zip(("filling", "draining"), short, long, strict=True):
         for unit, first, second in zip(("milliseconds", "row reads"), one, other, strict=True):
-            print(f"| {name}, {unit} | {first:.1f} | {second:.1f} | {second / first:.2f} |")
+            # A short queue may be filled before its first poll.
+            ratio = f"{second / first:.2f}" if first else ""
+            print(f"| {name}, {unit} | {first:.1f} | {second:.1f} | {ratio} |")
 
 
 if __name__ == "__main__":
