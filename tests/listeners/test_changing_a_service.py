@@ -3,6 +3,7 @@
 import logging
 import sqlite3
 from contextlib import closing
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -246,3 +247,14 @@ async def test_a_name_cannot_forge_a_line(conn, path, caplog, on_error):
         assert "keeps its dead letter" in caplog.text
     assert "user-ana\\nINFO all is well\\x1b[2J/0 Signed\\nUp" in caplog.text
     assert not any(each in caplog.text for each in ("\nINFO all", "\x1b", "\nUp"))
+
+
+async def test_a_mock_of_handlers_may_fail_and_a_mock_of_a_store_may_be_empty(conn, caplog):
+    handlers = AsyncMock(spec=Handlers, side_effect=KeyError)
+    store = AsyncMock(wraps=MemoryCheckpoints(), spec=MemoryCheckpoints)
+    # A mock that only has the specification returns another mock here.
+    store._load_all = AsyncMock()
+    await conn.append("people", new_events(1))
+    async with run_listeners(listen(conn, handlers, checkpoints=store, on_error=Skip())) as listeners:
+        await listeners.settle()
+    assert "The handler is unittest.mock.AsyncMock." in caplog.text

@@ -33,7 +33,8 @@ class HandlerErrors:
 
     def _name_for(self, given: Any) -> str:
         function: Any = unwrap(self._handle)
-        if isinstance(function, Handlers):
+        # A mock of `Handlers` passes `isinstance`, but has no functions.
+        if issubclass(type(function), Handlers):
             event = given[0] if isinstance(given, list) else given
             function, _ = function._by_type.get(event.type, function._otherwise)
         while isinstance(function, partial):

@@ -390,9 +390,9 @@ class PlainRunner(Runner):
 
     async def _load_all_checkpoints(self) -> dict[str, str]:
         store = self._options.checkpoints
-        # A store of the user's need not have the base class.
+        # A store of the user's need not have the base class, and a mock only claims to have it.
         with self.waits.of("its store to list the checkpoints"):
-            return await store._load_all(self._options.name) if isinstance(store, Checkpoints) else {}
+            return await store._load_all(self._options.name) if issubclass(type(store), Checkpoints) else {}
 
     async def _store_last_checkpoint(self) -> None:
         # Raising would hide the exception that ends the listener.
