@@ -104,6 +104,7 @@ class DeadLetterTable:
     async def rows(self, partition: int = 0, partitions: int = 1) -> list[Row]:
         """Return the rows of a partition, oldest first."""
         if partitions == 1:
+            # Not every build of SQLite has `mod`.
             return await self._select(_IN_ORDER)
         return await self._select(_IN_PARTITION + _IN_ORDER, partitions, partition)
 
