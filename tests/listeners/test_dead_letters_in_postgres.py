@@ -28,7 +28,8 @@ from trio_extreme import (
     Skip,
     blocking,
 )
-from trio_extreme.checkpoints.sql.dead_letters import CREATE
+from trio_extreme.checkpoints.sql.dead_letters import CREATE, DeadLetterTable
+from trio_extreme.checkpoints.sql.store import open_session
 from trio_extreme.embedded import open_node
 from trio_extreme.listeners.dead_letters import monitor, queues, schedule
 
@@ -218,6 +219,26 @@ async def test_discarding_waits_for_the_transaction_of_the_partition(bank, parti
         await until(lambda: listener.status.dead_letters == 0)
     assert discarded < 2
     assert bank.booked()[A] == [0, 1, 2][: 3 - discarded]
+
+
+async def test_discarding_waits_for_a_transaction_that_has_locked_only_the_checkpoint(bank, dsn):
+    await fill(bank)
+    listener = bank.listener()
+    entries = await listener.dead_letters()
+    with psycopg.connect(dsn) as other:
+        other.execute("SELECT 1 FROM trio_extreme_checkpoints FOR UPDATE")
+        with trio.move_on_after(0.5):
+            await listener.discard_dead_letters(entries)
+        assert await entries_of(listener) == QUEUE_OF_A
+
+
+async def test_a_partition_loads_only_the_entries_of_its_own_keys(bank):
+    bank.bad = {(f"account-{number}", 0) for number in MANY}
+    await bank.write(MANY, rounds=1)
+    async with running(listener := bank.listener(partitions=4)):
+        await bank.catch_up(listener)
+    async with open_session(bank.store(), "balances") as session:
+        assert {row.key % 4 for row in await DeadLetterTable(session).rows(1, 4)} == {1}
 
 
 async def test_a_poll_right_after_a_retry_does_not_report_an_empty_queue_too_early(bank, monkeypatch):
