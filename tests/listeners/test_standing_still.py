@@ -171,7 +171,8 @@ async def test_retry_shows_the_causes_of_an_error_and_the_inside_of_a_group(conn
 
     await conn.append("people", new_events(1))
     await run_for(listen(conn, handle, on_error=Retry(1, then=Skip())))
-    kinds = [part.splitlines()[-1] for part in logged()[0].split("\n\nThat led to:\n\n")]
+    tracebacks = logged()[0].partition("\nThe handler is ")[0]
+    kinds = [part.splitlines()[-1] for part in tracebacks.split("\n\nThat led to:\n\n")]
     assert kinds == ["ConnectionError", "ExceptionGroup", "KeyError"]
     assert SECRET not in "".join(logged())
 

@@ -63,7 +63,7 @@ class Postgres:
     def dsn(self) -> str:
         return f"postgresql://tester:{PASSWORD}@127.0.0.1:{self.port}/postgres"
 
-    def clear(self):
+    def clear(self) -> None:
         """End all sessions and drop all tables. A new database would be hundreds of files to write and remove."""
         others = "FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
         query(self.dsn, f"SELECT pg_terminate_backend(pid, 10000) {others}")

@@ -486,11 +486,11 @@ class PlainRunner(Runner):
         self.lag.stop_receiving()
         if items:
             run.note_received(items[0])
-        # `CaughtUp` follows `StreamMissing`, and must come before any event that is appended after the start.
-        if items and not isinstance(items[0], StreamMissing):
-            run.report_started()
-        if items and not isinstance(items[0], Notice):
-            self.lag.receive(items, is_live=run.has_all_stored)
+            # `CaughtUp` follows `StreamMissing`, and must come before any event that is appended after the start.
+            if type(items[0]) is not StreamMissing:
+                run.report_started()
+            if not isinstance(items[0], Notice):
+                self.lag.receive(items, is_live=run.has_all_stored)
         if self._queues is not None and run.has_started:
             await self._queues.work()
         if items:

@@ -238,7 +238,7 @@ class Run:
 
     def note_received(self, item: object) -> None:
         """Look at a notice from the subscription, or at the first of its events."""
-        if isinstance(item, AheadOfServer):
+        if type(item) is AheadOfServer:
             self._is_ahead = True
             self.note_error(CheckpointBeyondEnd(self.waits.who, item.ours, item.servers_last))
         elif self._is_ahead and (isinstance(item, Reconnected) or not isinstance(item, Notice)):
