@@ -1235,6 +1235,19 @@ class _Access:
 class _SqlTransaction(_Access):
     """A handler's access to the database. It is open until the handler returns."""
 
+    def defer(self, sql: str, parameters: Sequence[Any] | Mapping[str, Any]=...) -> None:
+        """Queue a statement whose result you do not need. This is much faster than waiting for each statement.
+
+        The queue is sent in order, before the next `execute`, `executemany`, `fetchall` or `run`, and before the
+        commit. The parameters are copied, so you can change them afterwards.
+
+        If a deferred statement fails, the transaction fails, even if a handler catches the exception. `on_error` then
+        applies to the event that queued the statement, and a note of the exception names the statement.
+
+        A listener also sends the queue between two events once it holds 1 MiB. Raises `InvalidArgument` if one call
+        of a handler queues more than 128 MiB without sending, or if a parameter cannot be copied.
+        """
+
     async def run(self, function: Callable[[Any, *_Ts], _T], *args: *_Ts) -> _T:
         """Call `function(connection, *args)` in a thread, and return its result.
 
@@ -1245,8 +1258,8 @@ class _SqlTransaction(_Access):
 class SqliteTransaction(_SqlTransaction):
     """The `db` argument of `handle(event, db)` with `SqliteCheckpoints`. It is valid until the handler returns.
 
-    Statements run one at a time in a thread, and raise the exceptions of `sqlite3`. Their changes are committed
-    together with the checkpoint, or not at all.
+    Statements run one at a time, never on an event loop, and raise the exceptions of `sqlite3`. Their changes are
+    committed together with the checkpoint, or not at all.
 
     A handler that tries to begin or end the transaction gets `InvalidArgument`. A handler can use savepoints. A
     cancelled call waits for the running statement to finish.

@@ -29,8 +29,7 @@ class PostgresTransaction(SqlTransaction):
 
     async def execute(self, sql: str, parameters: Sequence[Any] | Mapping[str, Any] = ()) -> int:
         """Execute a statement. Return the number of rows that it changed or selected, or -1 if neither applies."""
-        check_statement(sql)
-        return int(await self._open_session().run_for_handler(Statement(sql, parameters or None, _COUNT)))
+        return await self._open_session().run_for_handler(self._counting(sql, parameters))
 
     async def executemany(self, sql: str, rows: Iterable[Sequence[Any] | Mapping[str, Any]]) -> int:
         """Execute a statement once for each item of `rows`. Return the total number of changed rows."""
@@ -39,8 +38,15 @@ class PostgresTransaction(SqlTransaction):
 
     async def fetchall(self, sql: str, parameters: Sequence[Any] | Mapping[str, Any] = ()) -> list[tuple[Any, ...]]:
         """Execute a query and return its rows. The query sees the transaction's uncommitted changes."""
+        return await self._open_session().run_for_handler(self._fetching(sql, parameters))
+
+    def _counting(self, sql: str, parameters: Any) -> Callable[[Any], int]:
         check_statement(sql)
-        return list(await self._open_session().run_for_handler(Statement(sql, parameters or None, _ROWS)))
+        return Statement(sql, parameters or None, _COUNT)
+
+    def _fetching(self, sql: str, parameters: Any) -> Callable[[Any], list[tuple[Any, ...]]]:
+        check_statement(sql)
+        return Statement(sql, parameters or None, _ROWS)
 
 
 def _execute_many(connection: Any, sql: str, rows: list[Any]) -> int:

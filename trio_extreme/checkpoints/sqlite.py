@@ -6,6 +6,7 @@ import os
 import sqlite3
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, closing, suppress
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from typing import Any, TypeVar, TypeVarTuple
@@ -13,7 +14,9 @@ from typing import Any, TypeVar, TypeVarTuple
 import trio
 
 from trio_extreme.checkpoints.file_lock import FileLock
+from trio_extreme.checkpoints.sql.deferred import Deferred, name_statement
 from trio_extreme.checkpoints.sql.errors import Cause, classify, sqlite_code_of
+from trio_extreme.checkpoints.sql.loan import Borrower
 from trio_extreme.checkpoints.sql.session import CLEANUP_TIME, OWN_TRANSACTION, Move, Session, SqlTransaction, State
 from trio_extreme.checkpoints.sql.statements import SQLITE, Result
 from trio_extreme.checkpoints.sql.store import OBSERVER, SqlCheckpoints
@@ -38,8 +41,8 @@ _LOCK_TIMEOUT = 60.0
 class SqliteTransaction(SqlTransaction):
     """The `db` argument of `handle(event, db)` with `SqliteCheckpoints`. It is valid until the handler returns.
 
-    Statements run one at a time in a thread, and raise the exceptions of `sqlite3`. Their changes are committed
-    together with the checkpoint, or not at all.
+    Statements run one at a time, never on an event loop, and raise the exceptions of `sqlite3`. Their changes are
+    committed together with the checkpoint, or not at all.
 
     A handler that tries to begin or end the transaction gets `InvalidArgument`. A handler can use savepoints. A
     cancelled call waits for the running statement to finish.
@@ -49,7 +52,7 @@ class SqliteTransaction(SqlTransaction):
 
     async def execute(self, sql: str, parameters: Sequence[Any] | Mapping[str, Any] = ()) -> int:
         """Execute a statement. Return the number of changed rows, or -1 if it is not a statement that changes rows."""
-        return await self.run(_with_cursor, lambda cursor: cursor.execute(sql, parameters).rowcount)
+        return await self._run(self._counting(sql, parameters))
 
     async def executemany(self, sql: str, rows: Iterable[Sequence[Any] | Mapping[str, Any]]) -> int:
         """Execute a statement once for each item of `rows`. Return the total number of changed rows."""
@@ -58,7 +61,13 @@ class SqliteTransaction(SqlTransaction):
 
     async def fetchall(self, sql: str, parameters: Sequence[Any] | Mapping[str, Any] = ()) -> list[tuple[Any, ...]]:
         """Execute a query and return its rows. The query sees the transaction's uncommitted changes."""
-        return await self.run(_with_cursor, lambda cursor: cursor.execute(sql, parameters).fetchall())
+        return await self._run(self._fetching(sql, parameters))
+
+    def _counting(self, sql: str, parameters: Any) -> Callable[[Any], int]:
+        return partial(_with_cursor, statement=lambda cursor: cursor.execute(sql, parameters).rowcount)
+
+    def _fetching(self, sql: str, parameters: Any) -> Callable[[Any], list[tuple[Any, ...]]]:
+        return partial(_with_cursor, statement=lambda cursor: cursor.execute(sql, parameters).fetchall())
 
 
 def _with_cursor(connection: sqlite3.Connection, statement: Callable[[sqlite3.Cursor], T]) -> T:
@@ -157,6 +166,8 @@ class _SqliteSession(Session):
         """Call a method in a thread. Retry while another connection's lock keeps the transaction from beginning."""
         deadline = trio.current_time() + _LOCK_TIMEOUT
         async with self._lock:
+            if self.loan.is_lent:
+                await self.loan.until_returned()
             while True:
                 try:
                     return await self._run_sync(method, *args)
@@ -169,6 +180,9 @@ class _SqliteSession(Session):
                         raise
                 # Waiting here, and not in SQLite, keeps no thread busy.
                 await trio.sleep(_RETRY_DELAY)
+
+    def _can_lend(self, borrower: Borrower) -> bool:
+        return borrower.may_block and self._run_sync is run_blocking
 
     def _classify(self, error: Exception) -> Cause:
         # `_run` has waited for locks already, so nothing is transient.
@@ -222,6 +236,21 @@ class _SqliteSession(Session):
             raise
         finally:
             self._in_handler = False
+
+    def _send(self, statements: list[Deferred]) -> None:
+        sql = None
+
+        def execute_each(cursor: sqlite3.Cursor) -> None:
+            nonlocal sql
+            for sql, parameters in statements:
+                cursor.execute(sql, parameters)
+
+        try:
+            self._call(partial(_with_cursor, statement=execute_each))
+        except Exception as error:
+            if sql is not None:
+                name_statement(error, sql)
+            raise
 
     def _begin(self) -> None:
         self._db.execute(_BEGIN)

@@ -8,6 +8,7 @@ Rule 3: the methods of a store share their context variables. Each call of anoth
 
 from __future__ import annotations
 
+import socket
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import ContextVar, copy_context
@@ -101,6 +102,21 @@ class Call(Job):
 
     @staticmethod
     @abstractmethod
+    async def notice_scopes() -> None:
+        """Raise the cancellation of a scope, which does not arrive by itself as that of an asyncio task does."""
+
+    @staticmethod
+    @abstractmethod
+    def may_block() -> bool:
+        """Return whether the caller can run a function that neither yields nor tolerates a signal handler's error."""
+
+    @staticmethod
+    @abstractmethod
+    async def until_readable(sock: socket.socket) -> bool:
+        """Wait for data where the caller is. Return False if Trio's thread has to do the waiting instead."""
+
+    @staticmethod
+    @abstractmethod
     def is_nested() -> bool:
         """Return whether the caller is inside another call, which cannot end before it goes on."""
 
@@ -140,12 +156,12 @@ class Call(Job):
         """Await a function where the caller is, with its own copy of the context variables."""
         return self.callback(self, function, is_isolated=True, is_concurrent=is_concurrent).wait()
 
-    def visit_handlers(self, function: Callable[[], Awaitable[Any]]) -> Awaitable[Any]:
+    def visit_handlers(self, function: Callable[[], Awaitable[Any]], *, is_concurrent: bool = False) -> Awaitable[Any]:
         async def there() -> Any:
             current_visit.set(callback)
             return await function()
 
-        callback = self.callback(self, there, is_isolated=True)
+        callback = self.callback(self, there, is_isolated=True, is_concurrent=is_concurrent)
         return callback.wait()
 
     @abstractmethod
@@ -207,6 +223,8 @@ class Callback(ABC):
         #: True if a cancellation was raised in the function, which may have swallowed it.
         self.is_interrupted = False
         self.has_returned = False
+        #: For a visit, the time at which the other tasks of asyncio's loop get their next turn.
+        self.turn_ends = 0.0
         self.value: Any = None
         self._function = function
         self._is_cleanup = is_cleanup

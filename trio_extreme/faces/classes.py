@@ -24,6 +24,7 @@ from trio_extreme.faces.home import Home
 from trio_extreme.faces.keeper import Keeper
 from trio_extreme.faces.on_threads import ThreadCall
 from trio_extreme.faces.sources import GroupSource
+from trio_extreme.faces.statements import Transacting
 from trio_extreme.faces.takers import Caller
 from trio_extreme.faces.thread import TrioThread
 from trio_extreme.listeners.fanout import FanoutListener
@@ -59,8 +60,8 @@ KINDS: dict[type, tuple[type[Face], ...]] = {
     GroupListener: (OnConnection,),
     FanoutListener: (OnConnection,),
     RunningListeners: (Face,),
-    SqliteTransaction: (Face,),
-    PostgresTransaction: (Face,),
+    SqliteTransaction: (Transacting,),
+    PostgresTransaction: (Transacting,),
 }
 """The classes of the library that have a face, each with the bases of that."""
 

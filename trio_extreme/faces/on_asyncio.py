@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
@@ -198,6 +199,30 @@ class AsyncioCall(Call):
         await asyncio.sleep(0)
 
     @staticmethod
+    async def notice_scopes() -> None:
+        pass
+
+    @staticmethod
+    def may_block() -> bool:
+        return False
+
+    @staticmethod
+    async def until_readable(sock: socket.socket) -> bool:
+        loop = asyncio.get_running_loop()
+        readable = loop.create_future()
+        descriptor = sock.fileno()
+        try:
+            loop.add_reader(descriptor, _resolve, readable)
+            await readable
+        except NotImplementedError:
+            # The default loop of Windows cannot watch a socket.
+            return False
+        finally:
+            with suppress(NotImplementedError):
+                loop.remove_reader(descriptor)
+        return True
+
+    @staticmethod
     def is_nested() -> bool:
         return asyncio.current_task() in _serving
 
@@ -291,3 +316,8 @@ class AsyncioCall(Call):
     def _wake(self) -> None:
         if self._woken is not None and not self._woken.done():
             self._woken.set_result(None)
+
+
+def _resolve(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)

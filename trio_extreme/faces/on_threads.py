@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import select
+import socket
 import sys
 import threading
 from collections import deque
@@ -24,6 +26,9 @@ from trio_extreme.model.events import Event
 
 _LONGEST_WAIT = 1.0
 """Seconds for the main thread. A signal that comes just before a wait, or in another thread, is handled after it."""
+
+_POLL_TIME = 10
+"""Milliseconds for which a thread waits for a socket by itself, during which it cannot notice a cancellation."""
 
 
 class ThreadCallback(Callback):
@@ -153,6 +158,24 @@ class ThreadCall(Call):
         if scope := Surrounding().cancelled():
             this_thread.state.interruptions += 1
             raise Cancelled(scope)
+
+    notice_scopes = checkpoint
+
+    @staticmethod
+    def may_block() -> bool:
+        # Signal handlers run in the main thread, and `sqlite3` swallows an error that is raised in its callbacks.
+        return threading.current_thread() is not threading.main_thread()
+
+    @staticmethod
+    async def until_readable(sock: socket.socket) -> bool:
+        if Surrounding().cancelled():
+            return False
+        if sys.platform == "win32":
+            return bool(select.select([sock], [], [], _POLL_TIME / 1000)[0])
+        # `select` would reject a descriptor above 1023.
+        poll = select.poll()
+        poll.register(sock, select.POLLIN)
+        return bool(poll.poll(_POLL_TIME))
 
     @staticmethod
     def is_nested() -> bool:

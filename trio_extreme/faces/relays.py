@@ -17,9 +17,11 @@ from trio_extreme.checkpoints.drivers.framework import FrameworkTransaction, Hoo
 from trio_extreme.checkpoints.sql.session import CLEANUP_TIME
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
 from trio_extreme.faces.calls import Call, Callback, current_call, current_visit
+from trio_extreme.faces.clock import now
 from trio_extreme.faces.contexts import run_in
 from trio_extreme.listeners.handlers import STOP, Handlers, check_parameters, ignore
 from trio_extreme.model.events import Event
+from trio_extreme.reading.readers import TURN
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -70,6 +72,14 @@ class Relay:
         call = visit.call
         if call.loop is None:
             await call.checkpoint()
+        if len(args) > 1:
+            event, db = args
+            args = event, self.convert(db)
+            # Handlers that only defer their statements never let the loop's other tasks run.
+            if call.loop is not None and now() >= visit.turn_ends:
+                if visit.turn_ends:
+                    await call.checkpoint()
+                visit.turn_ends = now() + TURN
         result = await call.result_of(self.function, self._invoke(args), self.argument)
         if visit.is_interrupted:
             # The function has swallowed its cancellation.
@@ -126,6 +136,9 @@ class RelayedHandlers(Handlers):
 
     def __repr__(self) -> str:
         return repr(self._handlers)
+
+    def _can_decode_ahead(self) -> bool:
+        return not self._is_plain or self._handlers._can_decode_ahead()  # noqa: SLF001 - the same class
 
     def _find(self, event: Event) -> tuple[Callable[..., Awaitable[object]], Event]:
         if not self._is_plain:

@@ -13,6 +13,7 @@ from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.drivers.callers import find_caller
 from trio_extreme.checkpoints.transactional import TransactionAborted
 from trio_extreme.errors import CheckpointError
+from trio_extreme.listeners.batch_visits import InVisits
 from trio_extreme.listeners.error_handling import Append, GuardedHandler
 from trio_extreme.listeners.handler_errors import HandlerErrors
 from trio_extreme.listeners.handlers import STOP, InTurn, UnusableHandler
@@ -257,7 +258,7 @@ class SharedTransactionDelivery(BatchDelivery):
         return not parts
 
     async def _try_together(self, batch: list[Event]) -> _BatchFailure | None:
-        in_turn = InTurn(self._handle_one)
+        in_turn = InVisits(self._handle_one)
         is_handled = await self.handler.try_once(partial(self._transact, in_turn), batch)
         return None if is_handled else _BatchFailure(in_turn.current)
 

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Hashable, Sequence
 from functools import partial
 from typing import Any, cast
 
+from trio_extreme.listeners.batch_visits import InVisits
 from trio_extreme.listeners.concurrency import ConcurrentDelivery
 from trio_extreme.listeners.dead_letters.queues import KeyQueues, KeyRange
 from trio_extreme.listeners.delivery import (
@@ -20,10 +21,10 @@ from trio_extreme.listeners.delivery import (
     SharedTransactionDelivery,
 )
 from trio_extreme.listeners.handler_errors import HandlerErrors
-from trio_extreme.listeners.handlers import Handlers, InTurn
+from trio_extreme.listeners.handlers import Handlers
 from trio_extreme.listeners.on_error import Park, last_resort, max_retries
 from trio_extreme.listeners.options import ListenerOptions
-from trio_extreme.listeners.parking import without_own_links
+from trio_extreme.listeners.parking import WithoutOwnLinks
 from trio_extreme.listeners.progress import Progress
 from trio_extreme.listeners.run import CheckpointedRun
 from trio_extreme.listeners.transactions import TransactionalProgress
@@ -50,8 +51,8 @@ class Dispatcher:
         splits_batches = options.batch is not None and isinstance(options.handle, Handlers)
         handle = options.handle
         if options.source.stream == ALL and isinstance(last_resort(options.on_error), Park):
-            handle = without_own_links(handle, options.name)
-        outer = InTurn(handle) if splits_batches and is_transactional else handle
+            handle = WithoutOwnLinks(handle, options.name)
+        outer = InVisits(handle) if splits_batches and is_transactional else handle
 
         errors = HandlerErrors(run.waits.who, options.handle)
         self._progress = run.progress

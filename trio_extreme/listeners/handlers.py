@@ -12,6 +12,7 @@ import trio
 
 from trio_extreme.aggregates.event_types import EventTypes, overrides_decode
 from trio_extreme.checkpoints.drivers.framework import FrameworkTransaction
+from trio_extreme.checkpoints.sql.session import SqlTransaction, send_deferred
 from trio_extreme.errors import InvalidArgument, UnknownEventType, refuse
 from trio_extreme.listeners.typed import with_body
 from trio_extreme.listeners.undeclared import UndeclaredTypes, decoding_ahead
@@ -108,6 +109,10 @@ class Handlers:
         check_awaitable(result, handler, "handler")
         return result
 
+    def _can_decode_ahead(self) -> bool:
+        """Return False if an overridden `decode` may depend on what the handlers of earlier events have done."""
+        return self._decoder is None
+
     def _find(self, event: Event) -> tuple[Callable[..., Awaitable[object]], Event]:
         """Return the function for an event, and the event as that function gets it."""
         handler, cls = self._by_type.get(event.type, self._otherwise)
@@ -181,6 +186,7 @@ class InTurn:
                 calls = list(map(self._decode, events))
             # The store's statements run where the caller is, so the batch changes threads once.
             return await transaction.visit(partial(self._call_each, events, calls, transaction))
+        db = more[0] if more and issubclass(type(more[0]), SqlTransaction) else None
         for event in events:
             self.current = event
             try:  # noqa: SIM105 - `suppress` would cost two calls for each event
@@ -190,6 +196,9 @@ class InTurn:
                 pass
             if await self._handle(event, *more) is STOP:
                 return STOP
+            if db is not None and db._deferred.is_due:
+                self.current = None
+                await send_deferred(db)
         self.current = None
         return None
 

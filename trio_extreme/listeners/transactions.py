@@ -12,6 +12,7 @@ import trio
 
 from trio_extreme.checkpoints.base import CheckpointMoved, DatabaseUnavailable
 from trio_extreme.checkpoints.sql.errors import is_rejected_data
+from trio_extreme.checkpoints.sql.session import has_deferred, send_deferred
 from trio_extreme.checkpoints.transactional import (
     AfterCommitError,
     CommitRejected,
@@ -181,7 +182,7 @@ class TransactionalProgress(Progress):
         try:
             async with self._transaction(text, is_patch=is_patch) as db:
                 try:
-                    outcome = await call_handler(handle, given, db)
+                    outcome = await _call_and_send(handle, given, db)
                 except Exception as error:
                     handlers_error = error
                     raise
@@ -243,6 +244,14 @@ class TransactionalProgress(Progress):
                 raise CheckpointError(msg) from error
         error.add_note(f"the commit of {subject} has failed")
         raise error from error.__cause__
+
+
+async def _call_and_send(handle: _Handle, given: Any, db: object) -> object:
+    """Call a handler, and send its deferred statements. A failure then counts as the handler's, as with `execute`."""
+    outcome = await call_handler(handle, given, db)
+    if outcome is not STOP and has_deferred(db):
+        await send_deferred(db)
+    return outcome
 
 
 async def _nothing(*_: object) -> None:

@@ -21,6 +21,7 @@ from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.drivers.callers import until_loop_runs
 from trio_extreme.checkpoints.drivers.jobs import Job, Start, start_in_thread
 from trio_extreme.checkpoints.sql.errors import Cause, classify, classify_login, first_line
+from trio_extreme.checkpoints.sql.loan import Loan
 from trio_extreme.checkpoints.sql.statements import Result
 from trio_extreme.errors import CheckpointError
 
@@ -145,6 +146,7 @@ class Connection(ABC):
         self.end_reason: str | None = None
         #: Held during each call of `run`. A heartbeat of psycopg's own store does without it.
         self.lock = trio.Lock()
+        self.loan = Loan()
         #: When the last transaction began, by `time.monotonic`.
         self.begun_at = -inf
         #: The id of PostgreSQL's process for the session, once it was asked for.

@@ -27,7 +27,7 @@ class Caller(Protocol):
         """Await a function where the caller is. If it is concurrent, blocking code runs it in a worker thread."""
         ...
 
-    def visit_handlers(self, function: Callable[[], Awaitable[Any]]) -> Awaitable[Any]:
+    def visit_handlers(self, function: Callable[[], Awaitable[Any]], *, is_concurrent: bool = False) -> Awaitable[Any]:
         """Like `visit`, but the function can call a listener's handler, which then runs there without a detour."""
         ...
 

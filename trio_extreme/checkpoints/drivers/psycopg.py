@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import socket
 from collections.abc import Callable, Generator, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
@@ -137,12 +138,19 @@ class Connection(base.Connection):
         self._cursor = driver.cursor(row_factory=tuple_row)
         self._block: AbstractContextManager[object] | None = None
 
+    @property
+    def socket(self) -> socket.socket:
+        assert self._socket is not None
+        return self._socket
+
     async def until_readable(self) -> None:
         assert self._socket is not None
         await trio.lowlevel.wait_readable(self._socket)
 
     async def heartbeat(self) -> bool:
-        return await self.run(self._heartbeat)
+        with self.loan.claimed():
+            await self.loan.until_returned()
+            return await self.run(self._heartbeat)
 
     async def _cancel(self) -> None:
         # It is waited for even if the statement ends meanwhile: it could hit the next one.

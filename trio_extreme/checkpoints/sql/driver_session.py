@@ -39,11 +39,11 @@ class DriverSession(Session):
         super().__init__(name, store)
         self._memory = memory
         self.connection = connection
-        #: Whether its handlers run beside those of other sessions of the listener.
         self.is_concurrent = is_concurrent
         self.statements = BY_DIALECT.get(connection.database.dialect, OTHER)
         self.driver_error = connection.errors
         self._lock = connection.lock
+        self.loan = connection.loan
         # The error of the handler's last statement that has failed.
         self._obstacle: BaseException | None = None
 
@@ -95,6 +95,12 @@ class DriverSession(Session):
             self._lock.acquire_nowait()
         except trio.WouldBlock:
             await self._lock.acquire()
+        if self.loan.is_lent:
+            try:
+                await self.loan.until_returned()
+            except BaseException:
+                self._lock.release()
+                raise
 
     def _unavailable(self, error: BaseException, problem: str = "is unavailable") -> DatabaseUnavailable:
         reason = self.connection.end_reason or first_line(error)

@@ -8,16 +8,18 @@ from __future__ import annotations
 
 import re
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import Any, Generic, NamedTuple, TypeVar, TypeVarTuple
+from typing import Any, Generic, NamedTuple, TypeGuard, TypeVar, TypeVarTuple, cast
 
 import trio
 
 from trio_extreme.checkpoints.base import CheckpointMoved, DatabaseUnavailable
+from trio_extreme.checkpoints.sql.deferred import Deferred, DeferredStatements
 from trio_extreme.checkpoints.sql.errors import Cause, first_line, is_rejected_data
+from trio_extreme.checkpoints.sql.loan import Borrower, Loan
 from trio_extreme.checkpoints.sql.statements import (
     POSTGRES_CAN_READ,
     SQLITE,
@@ -36,6 +38,9 @@ OWN_TRANSACTION = "sql: the listener begins and ends the transaction: return to 
 
 CLEANUP_TIME = 5.0
 """Seconds for a rollback, and for closing a connection. Both normally take milliseconds."""
+
+_NOTHING_DEFERRED = DeferredStatements()
+"""The queue of a session whose `db` has no `defer`, or that has no transaction."""
 
 _TRANSACTION_CONTROL = re.compile(
     r"\s*(abort|begin|commit|end|(prepare|start)\s+transaction|rollback(?!(\s+work|\s+transaction)?\s+to\b))\b",
@@ -113,7 +118,27 @@ class Access:
 class SqlTransaction(Access):
     """A handler's access to the database. It is open until the handler returns."""
 
-    __slots__ = ()
+    __slots__ = ("_deferred",)
+
+    def __init__(self, session: Session) -> None:
+        super().__init__(session)
+        self._deferred = DeferredStatements()
+
+    def defer(self, sql: str, parameters: Sequence[Any] | Mapping[str, Any] = ()) -> None:
+        """Queue a statement whose result you do not need. This is much faster than waiting for each statement.
+
+        The queue is sent in order, before the next `execute`, `executemany`, `fetchall` or `run`, and before the
+        commit. The parameters are copied, so you can change them afterwards.
+
+        If a deferred statement fails, the transaction fails, even if a handler catches the exception. `on_error` then
+        applies to the event that queued the statement, and a note of the exception names the statement.
+
+        A listener also sends the queue between two events once it holds 1 MiB. Raises `InvalidArgument` if one call
+        of a handler queues more than 128 MiB without sending, or if a parameter cannot be copied.
+        """
+        self._open_session()
+        check_statement(sql)
+        self._deferred.add(sql, parameters)
 
     async def run(self, function: Callable[[Any, *Ts], T], *args: *Ts) -> T:
         """Call `function(connection, *args)` in a thread, and return its result.
@@ -121,7 +146,18 @@ class SqlTransaction(Access):
         `connection` is the database driver's own connection. The function runs inside the transaction. It must not end
         the transaction or keep the connection for later use.
         """
-        return await self._open_session().run_for_handler(lambda connection: function(connection, *args))
+        return await self._run(lambda connection: function(connection, *args))
+
+    async def _run(self, function: Callable[[Any], T]) -> T:
+        return await self._open_session().run_for_handler(function)
+
+    def _counting(self, sql: str, parameters: Any) -> Callable[[Any], int]:
+        """Return the function of the connection that does the work of `execute`."""
+        raise NotImplementedError
+
+    def _fetching(self, sql: str, parameters: Any) -> Callable[[Any], list[tuple[Any, ...]]]:
+        """Return the function of the connection that does the work of `fetchall`."""
+        raise NotImplementedError
 
 
 Db = TypeVar("Db", bound=Access)
@@ -133,11 +169,27 @@ def session_in(db: object) -> Session:
     return db._open_session()
 
 
+def has_deferred(db: object) -> TypeGuard[SqlTransaction]:
+    """Return whether a handler's `db` has statements that are not sent yet. It can be any object, such as a mock."""
+    return issubclass(type(db), SqlTransaction) and bool(cast("SqlTransaction", db)._deferred.statements)
+
+
+async def send_deferred(db: SqlTransaction) -> None:
+    """Send the deferred statements. Raises the error of the first that fails, as `execute` would have."""
+    await db._run(do_nothing)
+
+
+def do_nothing(_: object) -> None:
+    """Stand in for a handler's function if only the deferred statements have to be sent."""
+
+
 class Session(ABC):
     """A connection for one name. Its plain methods block, and run in a thread, one at a time."""
 
     driver_error: type[Exception]
     statements: Statements
+    #: Whether its handlers run beside those of other sessions of the listener.
+    is_concurrent = False
 
     def __init__(self, name: str, store: Any) -> None:
         self.name = name
@@ -147,11 +199,13 @@ class Session(ABC):
         self.table: str = TABLE_NAME
         #: The task that has opened it.
         self.opener = trio.lowlevel.current_task()
+        self.loan = Loan()
         self._store = store
         # A handler can have several tasks that use the transaction.
         self._lock = trio.Lock()
         self._state = State.NONE
         self._move: Move | None = None
+        self._deferred = _NOTHING_DEFERRED
         # An error of the store that a statement of the handler raised. It counts even if the handler catches it.
         self._failure: CheckpointError | None = None
 
@@ -211,11 +265,14 @@ class Session(ABC):
         self._state = State.ENTERED
         self._move = move
         self._failure = None
+        self._deferred = db._deferred if isinstance(db, SqlTransaction) else _NOTHING_DEFERRED
         try:
             if not db._begins_late:
                 await self.run_own(self._begin_once)
             yield db
             db.end()
+            if self._failure is None and self._deferred.statements:
+                await self.run_for_handler(do_nothing)
             if self._failure is None:
                 await self._complete()
         except Exception as error:
@@ -226,6 +283,7 @@ class Session(ABC):
         finally:
             with suppress(CheckpointError):
                 await self._abort(db, None)  # noqa: ASYNC102 - it is shielded
+            self._deferred = _NOTHING_DEFERRED
             is_committed = self._state is State.COMMITTED
             if self._state is not State.BEGUN:
                 self._state = State.NONE
@@ -234,9 +292,18 @@ class Session(ABC):
         if self._failure is not None:
             raise self._failure
 
-    async def run_for_handler(self, function: Callable[[Any], T]) -> T:
-        """Call a function with the connection, inside the transaction."""
+    def try_lend(self, borrower: Borrower) -> bool:
+        """Return whether a handler may run its next statement where it is. Call `loan.end` afterwards in any case."""
+        return self._state is State.BEGUN and self._can_lend(borrower) and self.loan.try_begin(self._lock)
+
+    async def run_for_handler(self, function: Callable[[Any], T], borrower: Borrower | None = None) -> T:
+        """Call a function with the connection, inside the transaction and after the deferred statements.
+
+        With `borrower`, this runs in the handler's task or thread, after `try_lend`.
+        """
         try:
+            if borrower is not None:
+                return await self._run_borrowed(function, borrower)
             return await self._run_in_transaction(function)
         except CheckpointError as error:
             self._failure = self._failure or error
@@ -252,6 +319,12 @@ class Session(ABC):
     async def _run_in_transaction(self, function: Callable[[Any], T]) -> T:
         return await self._run(self._begin_and_call, function)
 
+    def _can_lend(self, borrower: Borrower) -> bool:  # noqa: ARG002 - for subclasses
+        return False
+
+    async def _run_borrowed(self, function: Callable[[Any], T], borrower: Borrower) -> T:  # noqa: ARG002 - as above
+        return self._begin_and_call(function)
+
     async def _complete(self) -> None:
         await self.run_own(self._finish)
 
@@ -266,6 +339,8 @@ class Session(ABC):
 
     async def _abort(self, db: Access, error: Exception | None) -> None:
         db.end()
+        # A signal handler may have interrupted the handler just before it ended its loan.
+        self.loan.end()
         if self._state is State.BEGUN:
             with trio.move_on_after(CLEANUP_TIME, shield=True) as scope:
                 await self.run_own(self._undo, error)
@@ -291,7 +366,14 @@ class Session(ABC):
 
     def _begin_and_call(self, function: Callable[[Any], T]) -> T:
         self._begin_once()
+        if self._deferred.statements:
+            with self._deferred.sending() as statements:
+                self._send(statements)
         return self._call(function)
+
+    def _send(self, statements: list[Deferred]) -> None:
+        """Run deferred statements in order, and name the statement in an error."""
+        raise NotImplementedError
 
     def _begin_once(self) -> None:
         if self._state is State.BEGUN:

@@ -24,8 +24,11 @@ from trio_extreme.checkpoints.base import CheckpointMoved
 from trio_extreme.checkpoints.drivers.base import Status
 from trio_extreme.checkpoints.drivers.jobs import Job
 from trio_extreme.checkpoints.drivers.psycopg import Connection, Steps, steps_of
+from trio_extreme.checkpoints.sql.deferred import Deferred, name_statement
+from trio_extreme.checkpoints.sql.loan import Borrower
+from trio_extreme.checkpoints.sql.postgres import pipeline
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
-from trio_extreme.checkpoints.sql.session import Move, State, Statement
+from trio_extreme.checkpoints.sql.session import Move, State, Statement, do_nothing
 
 logger = logging.getLogger("trio_extreme.listeners")
 
@@ -44,28 +47,105 @@ class PsycopgSession(PostgresSession):
     async def _run_in_transaction(self, function: Callable[[Any], T]) -> T:
         await self._acquire()
         try:
+            # More statements are worth a thread, in which they share a round trip.
+            if len(self._deferred.statements) == 1 and await self._try_send_one() and function is do_nothing:
+                return cast("T", None)
             if not isinstance(function, Statement):
                 # The function may change the connection's adapters or factories, which a cursor copies.
                 self._handlers_cursor = None
-            elif self._state is State.BEGUN or await self._try_begin():
-                cursor = self._handlers_cursor or self.connection.driver.cursor()
-                self._handlers_cursor = cursor
+            elif not self._deferred.statements and (self._state is State.BEGUN or await self._try_begin()):
+                cursor = self._cursor_for_handlers()
                 status = await self._try_execute(cursor, function.sql, function.parameters)
                 if status is not None:
                     self._refuse_ended(status)
                     if cursor.rowcount <= _MANY_ROWS:
                         return cast("T", function.read(cursor))
-                    self._handlers_cursor = None
-                    return cast("T", await self.connection.run(function.read, cursor))
+                    return cast("T", await self._read_in_thread(function, cursor))
             return await self.connection.run(self._begin_and_call, function)
         except Exception as error:
-            # A function may raise an error of its own from that of its statement.
-            is_wrapped = not isinstance(error, psycopg.Error) and isinstance(error.__cause__, psycopg.Error)
-            self.note_error(error.__cause__ if is_wrapped and error.__cause__ else error)
+            self._note_failure(error)
             raise
         finally:
             self.note_use()
             self._lock.release()
+
+    def _cursor_for_handlers(self) -> psycopg.Cursor[Any]:
+        if self._handlers_cursor is None:
+            self._handlers_cursor = self.connection.driver.cursor()
+        return self._handlers_cursor
+
+    async def _read_in_thread(self, statement: Statement[T], cursor: psycopg.Cursor[Any]) -> T:
+        # The cursor would keep the large result until the next statement.
+        self._handlers_cursor = None
+        return await self.connection.run(statement.read, cursor)
+
+    def _note_failure(self, error: Exception) -> None:
+        # A function may raise an error of its own from that of its statement.
+        is_wrapped = not isinstance(error, psycopg.Error) and isinstance(error.__cause__, psycopg.Error)
+        self.note_error(error.__cause__ if is_wrapped and error.__cause__ else error)
+
+    def _can_lend(self, borrower: Borrower) -> bool:  # noqa: ARG002 - steps never block
+        return bool(self.connection.database.has_shortcut) and not self._deferred.statements
+
+    async def _run_borrowed(self, function: Callable[[Any], T], borrower: Borrower) -> T:
+        """Take a statement's steps where the handler is. Trio's thread takes over to cancel it, or for a long wait."""
+        statement = cast("Statement[T]", function)
+        try:
+            cursor = self._cursor_for_handlers()
+            steps = steps_of(cursor, statement.sql, statement.parameters)
+            wanted = next(steps, None)
+            while wanted == EVENT_READ:
+                try:
+                    is_readable = await borrower.until_readable(self.connection.socket)
+                except GeneratorExit:
+                    raise
+                except BaseException as interruption:  # noqa: ASYNC103 - `in_trio` raises it
+                    await borrower.in_trio(partial(self._take_over, steps, wanted), interruption)  # noqa: ASYNC102
+                    raise
+                if not is_readable:
+                    break
+                wanted = _next_step(steps)
+            if wanted is not None:
+                await borrower.in_trio(partial(self._take_over, steps, wanted))
+            self._refuse_ended(self.connection.status_while_locked())
+            if cursor.rowcount <= _MANY_ROWS:
+                return statement.read(cursor)
+            return await borrower.in_trio(partial(self._read_in_thread, statement, cursor))
+        except Exception as error:
+            self._note_failure(error)
+            raise
+        finally:
+            self.note_use()
+
+    async def _take_over(self, steps: Steps, wanted: int) -> None:
+        """Finish a statement that a handler has begun. Its loan still keeps all others from the connection."""
+        await self._drive(_resumed(steps, wanted))
+
+    async def _try_send_one(self) -> bool:
+        """Send the oldest deferred statement in steps. Return whether that has emptied the queue."""
+        if self._state is not State.BEGUN and not await self._try_begin():
+            return False
+        await trio.lowlevel.checkpoint_if_cancelled()
+        if not self._try_lock_driver():
+            return False
+        try:
+            await self._drive(self._steps_to_send_one())
+        finally:
+            self.connection.driver.lock.release()
+        return not self._deferred.statements
+
+    def _steps_to_send_one(self) -> Steps:
+        with self._deferred.sending(1) as ((sql, parameters),):
+            try:
+                yield from steps_of(self._cursor_for_handlers(), sql, parameters or None)
+            except Exception as error:
+                name_statement(error, sql)
+                raise
+            self._refuse_ended(self.connection.status_while_locked())
+
+    def _send(self, statements: list[Deferred]) -> None:
+        for part in pipeline.into_round_trips(statements):
+            self._call(partial(pipeline.send, part))
 
     async def _complete(self) -> None:
         try:
@@ -223,6 +303,14 @@ class PsycopgSession(PostgresSession):
 
     def _run_setup(self, sql: Any) -> None:
         self.connection.driver.execute(sql, prepare=False)
+
+
+def _next_step(steps: Steps) -> int | None:
+    """Tell a statement that its socket is readable. Return its next wait, or None if it has ended."""
+    try:
+        return steps.send(EVENT_READ)
+    except StopIteration:
+        return None
 
 
 def _resumed(steps: Steps, wanted: int) -> Steps:

@@ -1,0 +1,86 @@
+"""Sends deferred statements through psycopg, with one round trip for as many of them as possible."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from itertools import groupby
+from operator import itemgetter
+from typing import Any, NamedTuple
+
+import psycopg
+
+from trio_extreme.checkpoints.sql.deferred import Deferred, name_statement
+
+# A pipeline rejects a text with several statements. Other kinds of statements make psycopg drop its prepared
+# statements when their result arrives, which is too late for those that follow in the same pipeline.
+_OF_ROWS = re.compile(r"(\s|--[^\n]*+)*+(insert|update|delete|merge|select|with)\b[^;]*+[;\s]*+", re.IGNORECASE)
+
+
+class Repeated(NamedTuple):
+    """Consecutive statements that have the same SQL."""
+
+    sql: Any
+    rows: list[Any]
+
+
+def into_round_trips(statements: list[Deferred]) -> Iterator[list[Repeated]]:
+    """Divide statements into the parts that `send` accepts, in order."""
+    together: list[Repeated] = []
+    for sql, group in groupby(statements, itemgetter(0)):
+        rows = [parameters or None for _, parameters in group]
+        if isinstance(sql, str) and _OF_ROWS.fullmatch(sql) and psycopg.Pipeline.is_supported():
+            together.append(Repeated(sql, rows))
+            continue
+        if together:
+            yield together
+            together = []
+        for row in rows:
+            yield [Repeated(sql, [row])]
+    if together:
+        yield together
+
+
+def send(part: list[Repeated], connection: psycopg.Connection[Any]) -> None:
+    """Run the statements of one round trip. Raises the error of the first statement that fails."""
+    # The cursor of the last statement of each `Repeated`. It gets a result only if all earlier ones have succeeded.
+    cursors: list[psycopg.Cursor[Any]] = []
+    try:
+        if len(part) == 1 and len(part[0].rows) == 1:
+            connection.execute(part[0].sql, part[0].rows[0])
+        else:
+            _send_in_pipeline(part, connection, cursors)
+    except Exception as error:
+        succeeded = sum(cursor.pgresult is not None for cursor in cursors)
+        name_statement(error, part[min(succeeded, len(part) - 1)].sql)
+        raise
+
+
+def _send_in_pipeline(
+    part: list[Repeated], connection: psycopg.Connection[Any], cursors: list[psycopg.Cursor[Any]]
+) -> None:
+    first_error = None
+    try:
+        with connection.pipeline():
+            try:
+                for repeated in part:
+                    cursors.append(_queue(repeated, connection))  # noqa: PERF401 - an error must keep these
+            except Exception as error:  # noqa: BLE001 - psycopg would log the pipeline's error, which quotes data
+                first_error = error
+    except psycopg.Error as error:
+        # A statement that was sent comes before one whose parameters psycopg could not convert.
+        if first_error is None or (error.sqlstate and not getattr(first_error, "sqlstate", None)):
+            first_error = error
+    if first_error is not None:
+        raise first_error
+
+
+def _queue(repeated: Repeated, connection: psycopg.Connection[Any]) -> psycopg.Cursor[Any]:
+    sql, rows = repeated
+    if None in rows:
+        # `executemany` cannot mix statements with and without parameters, which differ in the meaning of `%`.
+        for row in rows[:-1]:
+            connection.execute(sql, row)
+    elif len(rows) > 1:
+        connection.cursor().executemany(sql, rows[:-1])
+    return connection.execute(sql, rows[-1])

@@ -1,0 +1,86 @@
+"""The `db` of a handler under asyncio or in blocking code, which runs statements where the handler is if it can."""
+
+# ruff: noqa: SLF001 - this is the other half of `SqlTransaction`, whose public names are the handler's
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import nullcontext
+from typing import Any, TypeVar
+
+from trio_extreme.checkpoints.sql.session import SqlTransaction
+from trio_extreme.faces.calls import Call
+from trio_extreme.faces.face import Face
+from trio_extreme.faces.home import Home
+from trio_extreme.faces.keeper import Keeper
+
+T = TypeVar("T")
+
+
+class Transacting(Face):
+    """Stands for an `SqlTransaction`. Create it in the task or thread that calls the handler."""
+
+    _bound: tuple[Home, SqlTransaction]
+
+    def __init__(self, keeper: Keeper, home: Home, target: SqlTransaction) -> None:
+        self._keeper = keeper
+        self._bound = home, target
+        self._handler = self._call.caller.current()
+
+    def _own_defer(self, sql: str, parameters: Any = ()) -> None:
+        self._bind()[1].defer(sql, parameters)
+
+    async def _own_execute(self, sql: str, parameters: Any = ()) -> Any:
+        return await self._run(self._bound[1]._counting(sql, parameters))
+
+    async def _own_fetchall(self, sql: str, parameters: Any = ()) -> Any:
+        return await self._run(self._bound[1]._fetching(sql, parameters))
+
+    async def _call_async(self, name: str, args: Sequence[Any], options: Mapping[str, Any]) -> Any:
+        # The claim keeps a later statement of the handler from overtaking this call on its way to Trio's thread.
+        session = self._bound[1]._session
+        with nullcontext() if session is None else session.loan.claimed():
+            return await super()._call_async(name, args, options)
+
+    async def _run(self, statement: Callable[[Any], T]) -> T:
+        home, transaction = self._bound
+        home.check_process()
+        session = transaction._session
+        if session is not None and self._is_in_handler():
+            borrower = _Borrower(self._call, home)
+            await self._call.notice_scopes()
+            try:
+                if session.try_lend(borrower):
+                    return await session.run_for_handler(statement, borrower)
+            finally:
+                session.loan.end()
+        result: T = await self._call_async("_run", (statement,), {})
+        return result
+
+    def _is_in_handler(self) -> bool:
+        try:
+            return self._call.caller.current() is self._handler
+        except RuntimeError:
+            # This thread has no asyncio loop, which the call reports.
+            return False
+
+
+class _Borrower:
+    def __init__(self, call: type[Call], home: Home) -> None:
+        self._call = call
+        self._home = home
+
+    @property
+    def may_block(self) -> bool:
+        return self._call.may_block()
+
+    async def until_readable(self, sock: socket.socket) -> bool:
+        return await self._call.until_readable(sock)
+
+    async def in_trio(self, function: Callable[[], Awaitable[T]], interruption: BaseException | None = None) -> T:
+        call = self._call(self._home, function, needs_block=False)
+        if interruption is not None:
+            call.interrupt(interruption)
+        result: T = await call.wait()
+        return result
