@@ -1,6 +1,6 @@
 """`python -m benchmarks.service`: a whole service, on PostgreSQL's default of 100 connections.
 
-Two replicas run in processes of their own. Each has the same read models on one store, half of them with partitions,
+Two asyncio replicas run in processes of their own. Each has the same read models on one store, half with partitions,
 and 200 tasks that append an event and wait for a read model with `reached`. The embedded node runs in a further
 process, and speaks gRPC with TLS.
 """
@@ -26,7 +26,7 @@ import trustme
 
 from benchmarks.service_replica import read_model, type_of
 from tests.support.postgres import free_port, query, running_postgres
-from trio_extreme import Filter, PostgresCheckpoints, open_connection
+from trio_extreme import Filter, PostgresCheckpoints, aio
 
 COMMANDS = 200
 
@@ -109,7 +109,7 @@ class Service:
     async def check(self) -> int:
         """Wait for all read models, and check that each has its events once and in order. Return their number."""
         written = defaultdict[str, dict[str, list[int]]](lambda: defaultdict(list))
-        async with open_connection(self.url) as conn:
+        async with aio.open_connection(self.url) as conn:
             store, head = PostgresCheckpoints(self.dsn), await conn.head()
             for model in range(self.models):
                 await read_model(conn, store, model).reached(head)
@@ -145,13 +145,15 @@ def measure(models: int, seconds: float, commands: int = COMMANDS) -> str:
     with open_service(models, commands) as service:
         replicas = [service.start_replica() for _ in range(2)]
         ask(replicas, "load 2")
-        waits = [each for answer in ask(replicas, f"load {seconds}") for each in answer["seconds"]]
+        answers = ask(replicas, f"load {seconds}")
+        waits = [each for answer in answers for each in answer["seconds"]]
+        cost = 1000 * sum(answer["processor"] for answer in answers) / len(waits)
         time.sleep(_SETTLING_TIME)  # Idle connections are closed meanwhile.
         idle = service.connections()
         processor = median(answer["processor"] for answer in ask(replicas, f"idle {seconds}")) / seconds
         assert not service.application.refusals
     middle, worst = 1000 * median(waits), 1000 * quantiles(waits, n=100)[-1]
-    figures = f"{processor:.1%} | {len(waits) / seconds:,.0f} | {middle:,.0f} | {worst:,.0f}"
+    figures = f"{processor:.1%} | {cost:.1f} | {len(waits) / seconds:,.0f} | {middle:,.0f} | {worst:,.0f}"
     return f"| {models} | {2 * commands} | {service.application.peak} | {idle} | {figures} |"
 
 
@@ -161,9 +163,9 @@ def _main() -> None:
     arguments = parser.parse_args()
     print(
         "| read models | concurrent commands | connections, peak | connections, idle | idle processor time of a replica"
-        " | commands/s | append to `reached`, median, ms | 99th percentile, ms |"
+        " | processor time per command, ms | commands/s | append to `reached`, median, ms | 99th percentile, ms |"
     )
-    print("|--:" * 8 + "|")
+    print("|--:" * 9 + "|")
     for models, commands in (2, COMMANDS), (20, COMMANDS), (20, 1):
         print(measure(models, arguments.seconds, commands), flush=True)
 

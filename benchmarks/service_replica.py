@@ -1,4 +1,4 @@
-"""One replica of the service in `benchmarks.service`: read models on one store, and commands that wait for them.
+"""One asyncio replica of the service in `benchmarks.service`: read models, and commands that wait for them.
 
 It prints a line when all listeners have started. Then it answers each line of its input, `idle SECONDS` or
 `load SECONDS`, with a line of JSON.
@@ -6,6 +6,7 @@ It prints a line when all listeners have started. Then it answers each line of i
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import sys
@@ -14,20 +15,7 @@ from dataclasses import dataclass
 from itertools import count
 from random import Random
 
-import trio
-
-from trio_extreme import (
-    ALL,
-    Connection,
-    Event,
-    Filter,
-    Handlers,
-    Listener,
-    NewEvent,
-    PostgresCheckpoints,
-    PostgresTransaction,
-    open_connection,
-)
+from trio_extreme import ALL, Event, Filter, Handlers, NewEvent, PostgresCheckpoints, aio
 
 POOL_SIZE, PARTITIONS = 8, 16
 TYPES = ("Placed", "Paid", "Shipped", "Returned")
@@ -44,16 +32,16 @@ def type_of(model: int) -> str:
     return TYPES[model // 2 % len(TYPES)]
 
 
-def read_model(conn: Connection, store: PostgresCheckpoints, model: int) -> Listener:
+def read_model(conn: aio.Connection, store: PostgresCheckpoints, model: int) -> aio.Listener:
     """Return the listener of a read model. Every second one has partitions."""
     handlers = Handlers()
 
     @handlers.otherwise
-    async def insert(event: Event, db: PostgresTransaction) -> None:
-        await db.execute(_INSERT, [model, event.stream, event.number])
+    async def insert(event: Event, db: aio.PostgresTransaction) -> None:
+        db.defer(_INSERT, [model, event.stream, event.number])
 
     wanted, partitions = Filter.by_type(type_of(model)), PARTITIONS if model % 2 else None
-    return Listener(
+    return aio.Listener(
         conn,
         ALL,
         handlers,
@@ -68,16 +56,16 @@ def read_model(conn: Connection, store: PostgresCheckpoints, model: int) -> List
 
 @dataclass
 class _Load:
-    conn: Connection
-    listeners: list[Listener]
+    conn: aio.Connection
+    listeners: list[aio.Listener]
     until: float
 
     async def send_commands(self, user: int, seconds: list[float]) -> None:
         """Append one event after another, and note how long each takes to reach a random read model."""
         random = Random(user)  # noqa: S311 - no secret
-        await trio.sleep(random.random())
+        await asyncio.sleep(random.random())
         for turn in count():
-            if trio.current_time() >= self.until:
+            if time.monotonic() >= self.until:
                 return
             began = time.perf_counter()
             event = NewEvent.json(random.choice(TYPES), {"user": user})
@@ -88,23 +76,21 @@ class _Load:
 
 async def _main(url: str, dsn: str, models: str, commands: str) -> None:
     store = PostgresCheckpoints(dsn, setup=_SETUP, pool_size=POOL_SIZE)
-    async with open_connection(url) as conn, trio.open_nursery() as nursery:
+    async with aio.open_connection(url) as conn:
         listeners = [read_model(conn, store, model) for model in range(int(models))]
-        for listener in listeners:
-            await nursery.start(listener.run)
-        print("started", flush=True)
-        while line := await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True):
-            task, duration = line.split()
-            began, seconds = time.process_time(), list[float]()
-            load = _Load(conn, listeners, trio.current_time() + float(duration))
-            async with trio.open_nursery() as users:
-                for user in range(int(commands) if task == "load" else 0):
-                    users.start_soon(load.send_commands, user, seconds)
-                await trio.sleep_until(load.until)
-            print(json.dumps({"processor": time.process_time() - began, "seconds": seconds}), flush=True)
-        nursery.cancel_scope.cancel()
+        async with aio.run_listeners(*listeners):
+            print("started", flush=True)
+            while line := await asyncio.to_thread(sys.stdin.readline):
+                task, duration = line.split()
+                began = time.process_time()
+                seconds: list[float] = []
+                load = _Load(conn, listeners, time.monotonic() + float(duration))
+                async with asyncio.TaskGroup() as users:
+                    for user in range(int(commands) if task == "load" else 0):
+                        users.create_task(load.send_commands(user, seconds))
+                    await asyncio.sleep(float(duration))
+                print(json.dumps({"processor": time.process_time() - began, "seconds": seconds}), flush=True)
 
 
 if __name__ == "__main__":
-    url, dsn, models, commands = sys.argv[1:]
-    trio.run(_main, url, dsn, models, commands)
+    asyncio.run(_main(*sys.argv[1:]))

@@ -5,17 +5,22 @@ import sys
 import time
 from pathlib import Path
 
-from tests.checkpoints.drivers import DRIVERS, Replica
+from tests.checkpoints.drivers import DRIVERS, Own, Replica
 from trio_extreme import Park, Settings
+
+
+async def defer(db, sql):
+    db.defer(sql)
 
 
 def main(url, address_file, name):
     async def handle(event, db):
         # An added column outdates this statement once it is prepared.
-        await driver.execute(db, "SELECT * FROM seen LIMIT 0")
-        await driver.execute(db, f"INSERT INTO seen VALUES ({event.number}, {os.getpid()})")  # noqa: S608 - numbers
+        execute = defer if isinstance(driver, Own) and event.number % 5 else driver.execute
+        await execute(db, "SELECT * FROM seen LIMIT 0")
+        await execute(db, f"INSERT INTO seen VALUES ({event.number}, {os.getpid()})")  # noqa: S608 - numbers
         if event.type == "Bad":
-            await driver.execute(db, "SELECT 1 / 0")
+            await execute(db, "SELECT 1 / 0")
         # So that faults often hit an open transaction, though not during a whole rebuild.
         if time.time() - event.created.timestamp() < 1:
             await driver.face.sleep(0.02)

@@ -97,7 +97,10 @@ async def main(arguments):
 
     @handlers.otherwise
     async def insert(event, db):
-        await db.execute(INSERT, [event.stream, event.number, os.getpid()])
+        if event.number % 2:
+            db.defer(INSERT, [event.stream, event.number, os.getpid()])
+        else:
+            await db.execute(INSERT, [event.stream, event.number, os.getpid()])
         if halts:
             await db.run(halts.pop())
         if arguments.handler == "disastrous":

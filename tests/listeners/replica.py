@@ -59,11 +59,15 @@ handlers = Handlers()
 async def insert_one(event, db):
     # An added column outdates this statement once it is prepared.
     await db.fetchall("SELECT * FROM seen LIMIT 0")
-    if event.number % 2:
+    if event.number % 4 > 1:
+        db.defer(INSERT, [event.number, os.getpid()])
+    elif event.number % 4:
         await db.execute(INSERT, [event.number, os.getpid()])
     else:
         await db.executemany(INSERT, [[event.number, os.getpid()]])
-    if event.type == "Bad":
+    if event.type == "Bad" and event.number % 3:
+        db.defer("SELECT 1 / 0")
+    elif event.type == "Bad":
         await db.execute("SELECT 1 / 0")
     # So that faults often hit an open transaction, though not during a whole rebuild.
     if time.time() - event.created.timestamp() < 1:

@@ -1,9 +1,9 @@
 """The service of `benchmarks.service`, with 20 read models, through kills and a rolling deploy under load."""
 
+import asyncio
 import time
 
 import pytest
-import trio
 
 from benchmarks.service import measure, open_service
 
@@ -32,7 +32,7 @@ def test_the_application_can_always_log_in_and_every_model_is_correct():
             assert replica.process.poll() is None
             replica.kill()
         service.start_replica()
-        assert trio.run(service.check) > 1000
+        assert asyncio.run(service.check()) > 1000
         assert service.application.refusals == []
         # Three replicas have 60 connections of their own. Three of the 100 are reserved for superusers.
         assert 60 < service.application.peak < 97
