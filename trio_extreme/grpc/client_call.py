@@ -149,8 +149,11 @@ class ClientCall:
 
     async def receive(self) -> list[bytes]:
         """Wait for messages and take them. Returns none after status OK, and raises `error` after a failure."""
-        if self._messages or self.is_done:
+        if self._messages or self.error is not None:
             await trio.lowlevel.checkpoint()
+        elif self.is_done:
+            # The status usually arrives with the last messages, and the wait for those has let other tasks run.
+            await trio.lowlevel.checkpoint_if_cancelled()
         while not (self._messages or self.is_done):
             self._arrival = trio.Event()
             await self._arrival.wait()

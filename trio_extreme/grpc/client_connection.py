@@ -20,9 +20,10 @@ from trio_extreme.grpc import frames
 from trio_extreme.grpc.calls import CallCut, CallNotProcessed, ChannelLost, NoHttp2
 from trio_extreme.grpc.client_call import ClientCall
 from trio_extreme.grpc.frames import HEAD, MAX_31_BITS, MAX_PAYLOAD, NUMBER, BrokenRule, ErrorCode, frame
+from trio_extreme.grpc.header_blocks import HeaderDecoder
 from trio_extreme.model.extras import is_installed
 from trio_extreme.net.nursery import open_plain_nursery
-from trio_extreme.net.transport import READ_SIZE, TCP_PORT_HINT
+from trio_extreme.net.transport import READ_SIZE, TCP_PORT_HINT, write_at_once
 from trio_extreme.wire.commands import Command
 
 try:
@@ -103,6 +104,7 @@ class ClientConnection:
         self.next_stream_id = 1
 
         self._stream = stream
+        self._write_at_once = write_at_once(stream)
         self._pool = pool
         self._scope = trio.CancelScope()
         self._reason = "the connection was closed"
@@ -121,7 +123,7 @@ class ClientConnection:
         self._is_probing = False
 
         self._received_since_update = 0
-        self._decoder = hpack.Decoder()
+        self._decoder = HeaderDecoder()
         # The stream id, the flags and the bytes of a header block whose end has not arrived.
         self._open_block: tuple[int, int, bytes] | None = None
         # Calls that have received something from the current chunk.
@@ -247,6 +249,16 @@ class ClientConnection:
 
     async def _send(self, data: bytes | bytearray) -> bool:
         """Write to the stream, and return whether that worked."""
+        if self._write_at_once is not None and not (self._turns or self._pool.waiting):
+            # The writer has nothing more to do, so `send_all` would cost a pass of the scheduler for nothing.
+            try:
+                written = self._write_at_once(data)
+            except OSError:
+                # `send_all` waits for room, or meets the error again.
+                written = 0
+            if written == len(data):
+                return True
+            data = data[written:]
         try:
             await self._stream.send_all(data)
         except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
@@ -466,12 +478,12 @@ class ClientConnection:
             return
         self._open_block = None
         # Decoded even if the call is gone, because the block may change the table.
-        fields = self._decoder.decode(block, raw=True)
+        headers = self._decoder.decode(block)
         if (call := self.calls.get(stream_id)) is not None and not call.received_end:
             self.has_answered = True
             call.received_end = bool(first_flags & frames.END_STREAM)
             self._fed[call] = None
-            call.add_headers({name.decode("latin-1"): value.decode("latin-1") for name, value in fields})
+            call.add_headers(headers)
 
     def _on_reset(self, _flags: int, stream_id: int, payload: bytes) -> None:
         (code,) = NUMBER.unpack(payload)

@@ -85,7 +85,7 @@ async def _look_up(host: str, port: int) -> Sequence[AddressInfo]:
         raise InvalidArgument(f"host must be a valid name or address, not {host!r}: {error}") from error
 
 
-def write_at_once(stream: trio.abc.Stream) -> Callable[[bytes], int] | None:
+def write_at_once(stream: trio.abc.Stream) -> Callable[[bytes | bytearray], int] | None:
     """Return a function that writes to a stream without waiting, or None if there is none for such a stream.
 
     It returns how many bytes were taken, and raises `OSError`, or `BlockingIOError` if none were. Nobody else may be
