@@ -34,6 +34,7 @@ from trio_extreme.testing.threaded import serve_event_store
 
 WORKS = [
     Work("read a stream", "read", 20_000),
+    Work("read one event", "read_one", 200, turns=7),
     Work("catch up", "catch_up", 20_000),
     Work("consume a group", "consume", 3000),
     Work("read 20 events, then append one", "load_and_append", 150),
@@ -55,13 +56,13 @@ LONG_STREAM = "long"
 
 async def _prepare(url: str, work: Work) -> str:
     """Create what one round needs, and return the name of its stream."""
-    stream = f"{LONG_STREAM}{work.total}" if work.method in ("read", "catch_up") else uuid4().hex[:12]
+    stream = f"{LONG_STREAM}{work.total}" if work.method in ("read", "read_one", "catch_up") else uuid4().hex[:12]
     async with open_connection(url) as conn:
         if work.method == "load_and_append":
             for number in range(work.total):
                 await conn.append(f"{stream}{number}", new_events(SHORT_STREAM))
         elif work.method != "append" and await conn.last_number(stream) is None:
-            for _ in range(work.total // 500):
+            for _ in range(max(1, work.total // 500)):
                 await conn.append(stream, new_events(500))
         if work.method == "consume":
             await conn.create_persistent(stream, GROUP, PersistentSettings(start_from=0))
@@ -99,17 +100,21 @@ def _compare_on_trio(measured: dict[Work, dict[str, Times]]) -> None:
 
 
 def _compare_faces(measured: dict[Work, dict[str, Times]]) -> None:
-    _row("a second", *[cell for face in FACES for cell in (f"`{face}`", "to kurrentdbclient", "to Trio")])
-    print("|---" + "|--:" * 6 + "|")
+    ratios = "to kurrentdbclient", "by processor time", "to Trio"
+    _row("a second", *[cell for face in FACES for cell in (f"`{face}`", *ratios)])
+    print("|---" + "|--:" * 8 + "|")
     for work, results in measured.items():
         if work.is_delayed:
             continue
         cells = []
         for face, official in FACES.items():
-            ours = results.get(face)
-            cells.append(_rate(work, ours) if ours else "")
-            others = results.get(official), results.get("Trio")
-            cells += [_ratio(ours.clock, other.clock) if ours and other else "" for other in others]
+            if face not in results:
+                cells += [""] * 4
+                continue
+            ours = results[face]
+            theirs = results[official]
+            cells += [_rate(work, ours), _ratio(ours.clock, theirs.clock), _ratio(ours.processor, theirs.processor)]
+            cells.append(_ratio(ours.clock, results["Trio"].clock) if "Trio" in results else "")
         _row(_name(work), *cells)
 
 

@@ -83,6 +83,10 @@ class _Ours:
     async def read(self) -> None:
         assert sum([event.data == DATA async for event in self.conn.read_stream(self.stream)]) == self.work.total
 
+    async def read_one(self) -> None:
+        for _ in range(self.work.total):
+            assert (await self.conn.read_event(self.stream, 0)).data == DATA
+
     async def catch_up(self) -> None:
         async with self.conn.subscribe(self.stream) as events:
             async for event in events:
@@ -128,6 +132,10 @@ class _OursBlocking:
     def read(self) -> None:
         assert sum(event.data == DATA for event in self.conn.read_stream(self.stream)) == self.work.total
 
+    def read_one(self) -> None:
+        for _ in range(self.work.total):
+            assert self.conn.read_event(self.stream, 0).data == DATA
+
     def catch_up(self) -> None:
         with self.conn.subscribe(self.stream) as events:
             for event in events:
@@ -166,6 +174,10 @@ class _Official:
 
     def read(self) -> None:
         assert sum(event.data == DATA for event in self.client.read_stream(self.stream)) == self.work.total
+
+    def read_one(self) -> None:
+        for _ in range(self.work.total):
+            assert self.client.get_stream(self.stream, stream_position=0, limit=1)[0].data == DATA
 
     def catch_up(self) -> None:
         with self.client.subscribe_to_stream(self.stream) as events:
@@ -206,6 +218,10 @@ class _OfficialAsyncio:
     async def read(self) -> None:
         events = await self.client.read_stream(self.stream)
         assert sum([event.data == DATA async for event in events]) == self.work.total
+
+    async def read_one(self) -> None:
+        for _ in range(self.work.total):
+            assert (await self.client.get_stream(self.stream, stream_position=0, limit=1))[0].data == DATA
 
     async def catch_up(self) -> None:
         async with await self.client.subscribe_to_stream(self.stream) as events:
