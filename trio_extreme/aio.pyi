@@ -1202,7 +1202,8 @@ class RunningListeners:
         """True while the server responds, even behind a proxy, and all listeners are running.
 
         Lag, dead letters and an unavailable database do not affect the value. These conditions apply to all replicas,
-        so a readiness check would take all replicas out of service at once.
+        so a readiness check would take all replicas out of service at once. If a replica is of no use without the
+        database, check the database yourself, as docs/operations/replicas.md shows.
         """
 
     @property

@@ -24,7 +24,8 @@ class EventTypes(Generic[E]):
     Requires the `pydantic` extra.
 
     For type checking, annotate the object with the union of its classes: `types: EventTypes[Deposited | Withdrawn]`.
-    You can also pass a union instead of its members: `EventTypes(Deposited | Withdrawn)`.
+    You can also pass a union instead of its members: `EventTypes(Deposited | Withdrawn)`. That form needs the
+    annotation too, because mypy infers only the first member of the union.
     """
 
     def __init__(self, *classes: type[E] | UnionType, ignore: Iterable[str] = ()) -> None:
