@@ -64,7 +64,7 @@ def test_publishing_does_not_run_setup(settings, dsn):
 
 def test_a_role_that_owns_nothing_needs_only_what_the_manual_grants(settings, dsn, caplog, monkeypatch):
     monkeypatch.setattr("trio_extreme.listeners.service.publishing.INTERVAL", 0.1)
-    (manual,) = blocks_of("running", "sql")
+    (manual,) = [block for block in blocks_of("stored-formats", "sql") if STATUSES in block]
     assert CREATE.format(table=f"people.{STATUSES}").replace("IF NOT EXISTS ", "") in manual
     query(
         dsn,

@@ -48,8 +48,8 @@ MODULES = {
     "embedded": "The [embedded node](embedded.md).",
     "testing": "[Helpers for tests](../guides/testing.md). The pytest fixtures need no import.",
     "checkpoints": "For [checkpoint stores of your own](../guides/own-stores.md).",
-    "checkpoints.sqlalchemy": "For [read models through SQLAlchemy](../guides/read-models.md).",
-    "checkpoints.django": "For [read models through Django](../guides/read-models.md).",
+    "checkpoints.sqlalchemy": "For [read models through SQLAlchemy](../guides/orm.md#sqlalchemy).",
+    "checkpoints.django": "For [read models through Django](../guides/orm.md#django).",
     "copying": "For [migrating to another server](../operations/migration.md).",
     "telemetry": "[OpenTelemetry](../operations/observability.md#opentelemetry), with the extra `otel`.",
 }

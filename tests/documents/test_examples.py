@@ -174,7 +174,7 @@ def with_postgres(page):
 def test_each_program_with_postgres_has_a_test_below():
     assert {page.stem: len(with_postgres(page)) for page in PAGES if with_postgres(page)} == {
         "read-models": 2,
-        "replicas": 1,
+        "changes": 1,
     }
 
 
@@ -200,8 +200,11 @@ async def test_two_replicas_in_postgres_print_the_output_that_their_page_shows(d
 
 @pytest.mark.postgres
 async def test_a_read_model_is_replaced_by_the_recipe_while_events_are_written(dsn):
-    page = ROOT / "docs/operations/replicas.md"
-    (program,), (clean_up,) = with_postgres(page), re.findall(r"```sql\n(.*?)```", page.read_text("utf-8"), re.DOTALL)
+    page = ROOT / "docs/operations/changes.md"
+    (program,), (clean_up, _) = with_postgres(page), re.findall(r"```sql\n(.*?)```", page.read_text("utf-8"), re.DOTALL)
+    (retire,) = re.findall(
+        r"^trio-extreme listeners --postgres \S+ (remove .+)$", page.read_text("utf-8"), re.MULTILINE
+    )
     version_2 = {}
     exec(program.replace("trio.run(main)", ""), version_2)  # noqa: S102 - our own guide
 
@@ -230,6 +233,8 @@ async def test_a_read_model_is_replaced_by_the_recipe_while_events_are_written(d
             await old.reached(await order(5))
             assert query(dsn, "SELECT sum(many) FROM sales") == [(25,)]
         script.terminate()
+        command = [sys.executable, "-m", "trio_extreme", "listeners", "--postgres", dsn, *retire.split(), "--yes"]
+        await trio.run_process(command, env=environment)
         query(dsn, clean_up)
         await new.reached(await order(5))
         nursery.cancel_scope.cancel()

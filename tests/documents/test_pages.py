@@ -10,8 +10,10 @@ import pytest
 import trio_extreme
 from tests.documents.pages import MANUAL, PAGES, ROOT, read_page
 from trio_extreme import Acl, PersistentSettings, Settings, StreamMetadata, TrioExtremeError
-from trio_extreme.embedded import open_node
+from trio_extreme.embedded import open_cluster, open_node
 from trio_extreme.embedded.versions import ALL_VERSIONS
+
+GUIDES = [page for page in MANUAL if page.parent.name in ("guides", "operations")]
 
 
 def names_on(page):
@@ -43,6 +45,12 @@ async def test_every_fault_is_explained(event_store):
 
 def test_every_argument_of_a_node_is_explained():
     assert set(inspect.signature(open_node).parameters) <= names_on("embedded")
+
+
+def test_the_arguments_that_a_cluster_lacks_are_listed():
+    (listed,) = re.findall(r"accepts the arguments of `open_node`, except ([^.]+)", read_page("embedded"))
+    lacking = inspect.signature(open_node).parameters.keys() - inspect.signature(open_cluster).parameters.keys()
+    assert set(re.findall(r"`(\w+)`", listed)) == lacking
 
 
 def test_every_version_is_listed():
@@ -96,6 +104,27 @@ def test_a_page_is_plain_markdown(page):
 def test_the_index_links_to_every_page():
     linked = set(re.findall(r"\]\(([\w/-]+\.md)\)", read_page("index")))
     assert linked == {page.relative_to(ROOT / "docs").as_posix() for page in MANUAL} - {"index.md"}
+
+
+def test_the_guides_and_operations_pages_have_at_most_40_000_words():
+    """Say each thing once, and move rare cases to docs/reference/."""
+    assert 0 < sum(len(page.read_text("utf-8").split()) for page in GUIDES) <= 40_000
+
+
+@pytest.mark.parametrize("word", ["retire", "rename", "reminder", "timer", "GDPR", "backfill", "snapshot"])
+def test_a_search_for_a_common_task_finds_a_heading_and_the_index(word):
+    heading = re.compile(rf"^#+ .*\b{word}", re.IGNORECASE | re.MULTILINE)
+    found = [page.relative_to(ROOT / "docs").as_posix() for page in GUIDES if heading.search(page.read_text("utf-8"))]
+    rows = [row for row in read_page("index").splitlines() if word.lower() in row.lower()]
+    assert any(f"]({page}" in row for page in found for row in rows)
+
+
+def test_the_guides_and_operations_pages_name_no_earlier_release():
+    """Upgrade steps belong in the changelog."""
+    remark = re.compile(
+        r"(?:releases?|trio_extreme|up to)\s+0\.\d+(?:\.\d+)?\b(?!\s+sec)|earlier\s+release", re.IGNORECASE
+    )
+    assert [(page.name, found) for page in GUIDES for found in remark.findall(page.read_text("utf-8"))] == []
 
 
 def test_the_pages_that_the_sources_name_exist():

@@ -1,4 +1,4 @@
-"""The WebSocket example of docs/guides/listeners.md.
+"""The WebSocket example of docs/guides/live-updates.md.
 
 The tests call the ASGI application as a web server would. A client can then stall without filling a socket's buffers.
 """
@@ -17,7 +17,7 @@ from trio_extreme import ANY, NewEvent, StreamDeleted, aio
 
 pytestmark = pytest.mark.slow
 
-BLOCKS = re.findall(r"^```py\n(.*?)^```$", read_page("listeners"), re.DOTALL | re.MULTILINE)
+BLOCKS = re.findall(r"^```py\n(.*?)^```$", read_page("live-updates"), re.DOTALL | re.MULTILINE)
 (SOURCE,) = [block for block in BLOCKS if "WebSocket" in block]
 TIMEOUT = 30
 

@@ -288,7 +288,7 @@ async def test_a_dropped_table_is_waited_for_and_not_created_again(bank, partiti
 
 
 async def test_a_role_that_owns_nothing_needs_only_what_the_manual_grants(bank, dsn):
-    (manual,) = [block for block in blocks_of("dead-letters", "sql") if "CREATE TABLE" in block]
+    (manual,) = [block for block in blocks_of("stored-formats", "sql") if "_dead_letters (" in block]
     words = "".join(CREATE.format(table=f"people.{TABLE}").replace("IF NOT EXISTS", "").split())
     assert words in "".join(manual.split())
     bank.query(f"DROP ROLE IF EXISTS shop; CREATE ROLE shop LOGIN PASSWORD '{PASSWORD}'; {SETUP}")

@@ -1,4 +1,4 @@
-"""Format 3 of `export '$all'`, in which a backup shows whether it is complete (docs/operations/backups.md).
+"""Format 3 of `export '$all'`, in which a backup shows whether it is complete (docs/reference/stored-formats.md).
 
 1. Every line has `"format":3`, so that any part of a backup is known to be one.
 2. The last line also has `"backup":{…}`, which ends with the number of lines and a checksum.

@@ -1,0 +1,75 @@
+"""The recipes of docs/operations/changes.md that its examples do not run."""
+
+import re
+import sqlite3
+from contextlib import closing
+
+import pytest
+import trio
+
+from tests.documents.pages import read_page
+from tests.support.helpers import new_events
+from tests.support.listening import Seen, listen, running
+from tests.support.postgres import dsn, postgres, query
+from trio_extreme import DeadLetter, PostgresCheckpoints, SqliteCheckpoints
+
+__all__ = ["dsn", "postgres"]
+
+pytestmark = pytest.mark.slow
+
+(RENAME,) = [sql for sql in re.findall(r"```sql\n(.*?)```", read_page("changes"), re.DOTALL) if "revenue" in sql]
+
+
+async def check_renaming(conn, store, run_sql, **options):
+    """The renamed listener gets the dead letter and the new event, and no event that was already handled."""
+    before, after = Seen(), Seen()
+    before.errors[2] = [KeyError()] * 100
+    old = listen(conn, before, name="sales", checkpoints=store, on_error=DeadLetter(), **options)
+    async with running(old):
+        await old.reached(await conn.append("people", new_events(3)))
+    run_sql(RENAME)
+    new = listen(conn, after, name="revenue", checkpoints=store, on_error=DeadLetter(), **options)
+    async with running(new):
+        await conn.append("people", new_events(1))
+        assert (before.checkpoints, await after.wait_for(2)) == ([0, 1], [2, 3])
+
+
+async def test_a_renamed_listener_resumes_in_sqlite(event_store_connection, tmp_path):
+    def run_sql(sql):
+        with closing(sqlite3.connect(tmp_path / "sales.db")) as db:
+            db.executescript(sql)
+
+    await check_renaming(event_store_connection, SqliteCheckpoints(tmp_path / "sales.db"), run_sql)
+
+
+@pytest.mark.postgres
+@pytest.mark.parametrize("partitions", [None, 4])
+async def test_a_renamed_listener_resumes_in_postgres(event_store_connection, dsn, partitions):
+    store = PostgresCheckpoints(dsn)
+    await check_renaming(event_store_connection, store, lambda sql: query(dsn, sql), partitions=partitions)
+    assert query(dsn, "SELECT name FROM trio_extreme_checkpoints WHERE name NOT LIKE 'revenue%'") == []
+
+
+@pytest.mark.postgres
+async def test_a_column_is_added_under_a_running_listener_and_backfilled_by_the_active_replica(
+    event_store_connection, dsn
+):
+    async def insert(event, db):
+        await db.execute("INSERT INTO orders (number) VALUES (%s)", [event.number])
+
+    async def fill(event, db):
+        await db.execute("UPDATE orders SET twice = %s WHERE number = %s", [2 * event.number, event.number])
+
+    conn, setup = event_store_connection, "CREATE TABLE IF NOT EXISTS orders (number INTEGER)"
+    active, standby = (
+        listen(conn, insert, checkpoints=PostgresCheckpoints(dsn, setup=setup), standby=True) for _ in range(2)
+    )
+    async with running(active):
+        await active.reached(await conn.append("people", new_events(2)))
+        query(dsn, "ALTER TABLE orders ADD COLUMN twice INTEGER")
+        await active.reached(await conn.append("people", new_events(1)))
+        async with running(standby):
+            with pytest.raises(trio.BusyResourceError):
+                await standby.patch(fill)
+            await active.patch(fill)
+    assert query(dsn, "SELECT * FROM orders ORDER BY number") == [(0, 0), (1, 2), (2, 4)]
