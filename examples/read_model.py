@@ -30,7 +30,7 @@ ADD = "INSERT INTO totals VALUES (?, ?) ON CONFLICT DO UPDATE SET count = count 
 async def count(event: Event, db: SqliteTransaction) -> None:
     """Count an order."""
     order = event.json()
-    await db.execute(ADD, [order["drink"], order["count"]])
+    db.defer(ADD, [order["drink"], order["count"]])
 
 
 def listener(conn: Connection, path: Path) -> Listener:

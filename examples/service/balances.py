@@ -55,10 +55,10 @@ class Balances:
         )
 
     async def _deposited(self, event: TypedEvent[Deposited], db: Any) -> None:
-        await db.execute(self._sql(ADD), [event.stream.removeprefix(PREFIX), int(event.body.amount * 100)])
+        db.defer(self._sql(ADD), [event.stream.removeprefix(PREFIX), int(event.body.amount * 100)])
 
     async def _withdrawn(self, event: TypedEvent[Withdrawn], db: Any) -> None:
-        await db.execute(self._sql(ADD), [event.stream.removeprefix(PREFIX), -int(event.body.amount * 100)])
+        db.defer(self._sql(ADD), [event.stream.removeprefix(PREFIX), -int(event.body.amount * 100)])
 
     async def of(self, account: str) -> Decimal | None:
         """Return the balance of an account, or None if it has no events. Raises `Unavailable`."""

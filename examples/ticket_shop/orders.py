@@ -38,7 +38,7 @@ async def refund(event: TypedEvent[domain.TooLate]) -> None:
 async def note_order(event: TypedEvent[domain.Order], db: aio.SqliteTransaction) -> None:
     """Keep the status of each order, and its deadline while it has one."""
     row = [event.body.seat, event.body.order, event.type, getattr(event.body, "until", None)]
-    await db.execute("REPLACE INTO orders VALUES (?, ?, ?, ?)", row)
+    db.defer("REPLACE INTO orders VALUES (?, ?, ?, ?)", row)
 
 
 def query(sql: str, *parameters: object) -> list[Any]:
