@@ -45,7 +45,7 @@ def url_option(command: Callable[..., Awaitable[None]]) -> Callable[..., int]:
         default="eventstore://localhost:1113",
         show_envvar=True,
         help="The server, such as eventstore://admin@host:1113. The password comes from TRIO_EXTREME_PASSWORD, or you"
-        " are asked for it. Settings of the library can follow a '?'.",
+        " are asked for it. In an eventstore:// URL, settings of the library can follow a '?'.",
     )
     @wraps(command)
     def run_command(*, settings: Settings, subject: Settings | None = None, **options: Any) -> int:
