@@ -7,7 +7,7 @@ import psycopg
 import pytest
 import sqlalchemy
 
-from trio_extreme.checkpoints.sql.errors import Cause, classify
+from trio_extreme.checkpoints.sql.errors import Cause, classify, classify_login
 
 
 def in_framework(error):
@@ -51,3 +51,17 @@ def test_an_error_of_sqlite_is_classified_by_its_code_and_not_by_its_class(tmp_p
     with closing(sqlite3.connect(tmp_path / "db")) as other:
         other.execute("BEGIN IMMEDIATE")
         assert cause_of("db", "BEGIN IMMEDIATE") is Cause.OUTAGE
+
+
+@pytest.mark.parametrize(
+    ("number", "text", "at_login"),
+    [
+        (2026, "TLS/SSL error: unexpected eof while reading", Cause.OPERATIONAL),
+        (2026, "TLS/SSL error: unable to get local issuer certificate", Cause.PERMANENT),
+        (2003, "Can't connect to MySQL server on 'certificates'", Cause.OPERATIONAL),
+        (5014, "Write error: Broken pipe (32)", Cause.OUTAGE),
+    ],
+)
+def test_a_lost_connection_to_mysql_is_told_from_a_rejected_certificate(number, text, at_login):
+    error = type("OperationalError", (Exception,), {"__module__": "MySQLdb"})(number, text)
+    assert (classify(error, "mysql"), classify_login(error)) == (Cause.OUTAGE, at_login)

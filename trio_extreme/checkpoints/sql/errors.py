@@ -12,6 +12,10 @@ DEADLOCK = "40P01"
 IN_FAILED_TRANSACTION = "25P02"
 NO_PRIVILEGE = "42501"
 NO_TABLE = "42P01"
+NO_LOCK = "55P03"
+READ_ONLY = "25006"
+
+_NOT_ACCEPTING_LOGINS = "57P03"
 
 _OF_DATABASE = ("08", "25006", "25P03", "25P04", "40", "53", "57P", "58")
 """A lost connection, a server that has become read-only, a session or transaction that timed out, a deadlock or a
@@ -52,9 +56,12 @@ MYSQL = ("mysql", "mariadb")
 
 # Its drivers disagree about the classes of errors, so only the numbers count.
 _MYSQL_DRIVERS = ("MySQLdb", "_mysql_connector", "asyncmy", "mariadb", "mysql", "pymysql")
+_MYSQL_TLS_FAILED = 2026
 _MYSQL_OUTAGES = {
     # The connection is lost or refused, or the server stops.
     *(1040, 1043, 1047, 1053, *range(1152, 1162), 1184, 1203, 1226, 1927, 2002, 2003, 2005, 2006, 2013, 2055, 4031),
+    # MariaDB Connector/C has numbers of its own for a connection that is lost with TLS, or during a read or a write.
+    *(_MYSQL_TLS_FAILED, 5013, 5014),
     # The transaction was rolled back, as after a deadlock.
     *(1020, 1180, 1181, 1206, 1213, 1614, 1637, 3101),
     # The server is read-only, or has no memory or disk.
@@ -119,16 +126,21 @@ def classify_login(error: BaseException) -> Cause:
     OUTAGE means that the server has answered, OPERATIONAL that it has not, and STATEMENT that the error is no driver's.
     """
     number = _mysql_number(unwrap(error))
-    if number in _MYSQL_REFUSED or _REFUSED.search(first_line(error)):
+    if number in _MYSQL_REFUSED or _REFUSED.search(first_line(error)) or _is_rejected_certificate(error, number):
         return Cause.PERMANENT
     if number:
         # The numbers from 2000 to 2999 are the client's own.
         return Cause.OPERATIONAL if number in range(2000, 3000) else Cause.OUTAGE
-    if code_of(error):
+    if code_of(error) or _has_found_no_primary(error):
         return Cause.OUTAGE
     if not is_operational(error):
         return Cause.STATEMENT
     return Cause.OUTAGE if _ANSWERED.search(str(unwrap(error))) else Cause.OPERATIONAL
+
+
+def is_wrong_host(error: BaseException) -> bool:
+    """Return whether asyncpg would try the next host of its list after this error of a login."""
+    return isinstance(unwrap(error), OSError) or code_of(error) == _NOT_ACCEPTING_LOGINS or _has_found_no_primary(error)
 
 
 def is_conflict(error: BaseException) -> bool:
@@ -142,6 +154,20 @@ def is_rejected_data(error: BaseException) -> bool:
         # A trigger can raise any code, except that of an internal error.
         return not code.startswith("XX") and _classify_postgres(unwrap(error)) in (Cause.STATEMENT, Cause.STALE_PLAN)
     return any(kind.__name__ == "IntegrityError" for kind in type(error).__mro__)
+
+
+def _has_found_no_primary(error: BaseException) -> bool:
+    """Return whether no host of asyncpg matches `target_session_attrs`, as before the promotion of a standby."""
+    return type(unwrap(error)).__name__ == "TargetServerAttributeNotMatched"
+
+
+def _is_rejected_certificate(error: BaseException, number: int) -> bool:
+    """Return whether a driver of MySQL does not trust the server. A lost connection has the same numbers."""
+    text = first_line(error)
+    if number == _MYSQL_TLS_FAILED:
+        return "certificate" in text.lower() or "verification" in text.lower()
+    # The drivers that are written in Python quote the error of the module ssl.
+    return bool(number) and "CERTIFICATE_VERIFY_FAILED" in text
 
 
 def _classify_postgres(error: BaseException) -> Cause:
