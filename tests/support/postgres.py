@@ -10,7 +10,7 @@ import socket
 import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -176,6 +176,26 @@ def running_pgbouncer(server, mode, **settings):
                 process.kill()
 
 
+class SilentHost:
+    """A port at which no login is ever answered, as with a machine that has lost its power."""
+
+    def __init__(self, port=0):
+        self._socket = socket.create_server(("127.0.0.1", port), backlog=100)
+        self._socket.settimeout(0)
+        self._logins = []
+        self.port = self._socket.getsockname()[1]
+
+    def count_logins(self):
+        with suppress(BlockingIOError):
+            while True:
+                self._logins.append(self._socket.accept()[0])
+        return len(self._logins)
+
+    def close(self):
+        for each in [*self._logins, self._socket]:
+            each.close()
+
+
 def answers(dsn):
     with suppress(psycopg.OperationalError), psycopg.connect(dsn):
         return True
@@ -201,6 +221,13 @@ def pgbouncer(postgres, dsn):
     """A function that starts a PgBouncer in front of the empty database, and returns its address."""
     with ExitStack() as stack:
         yield lambda mode, **settings: stack.enter_context(running_pgbouncer(postgres, mode, **settings))
+
+
+@pytest.fixture
+def silent_host():
+    """A function that returns a new `SilentHost`."""
+    with ExitStack() as stack:
+        yield lambda: stack.enter_context(closing(SilentHost()))
 
 
 @pytest.fixture

@@ -19,6 +19,7 @@ import trio
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.drivers.callers import until_loop_runs
+from trio_extreme.checkpoints.drivers.hosts import Host, Route
 from trio_extreme.checkpoints.drivers.jobs import Job, Start, start_in_thread
 from trio_extreme.checkpoints.sql.errors import Cause, classify, classify_login, first_line
 from trio_extreme.checkpoints.sql.loan import Loan
@@ -63,7 +64,11 @@ class Database(ABC):
 
     def __init__(self, timeout: float) -> None:
         self.timeout = timeout
+        #: Whether a holder of a lock was reported to have `track_activities` off.
+        self.has_warned_of_tracking = False
         self._has_connected = False
+        # Which of several hosts has accepted the last login. The next login begins there.
+        self._host: Host | None = None
 
     @property
     def is_postgres(self) -> bool:
@@ -88,12 +93,17 @@ class Database(ABC):
         login.abandon(Connection.close_soon)
         raise Unreachable(f"{self.title} cannot be reached: it does not answer the login")
 
-    async def begin_login(self) -> Job[Connection]:
-        """Find the address, and start to log in. Pass the result to `connect`."""
+    async def begin_login(self, only_at: Host | None = None) -> Job[Connection]:
+        """Find the address, and start to log in, at any of its hosts or only at one. Pass the result to `connect`."""
         # A program whose loop is stalled must not take a lock.
         await until_loop_runs()
         log_in, start = await self._prepare_login()
-        return Job(partial(self._log_in, log_in), start)
+        route = Route(self.timeout, only_at or self._host, is_only=only_at is not None)
+        return Job(partial(self._log_in, log_in, route), start)
+
+    def forget_host(self) -> None:
+        """Let the next login try the hosts in the order of the connection string. Any thread may call this."""
+        self._host = None
 
     def wrong_pool(self) -> CheckpointError:
         """Return the error for a pool that is not in session mode."""
@@ -104,16 +114,18 @@ class Database(ABC):
         )
 
     @abstractmethod
-    async def _prepare_login(self) -> tuple[Callable[[], Connection], Start]:
+    async def _prepare_login(self) -> tuple[Callable[[Route], Connection], Start]:
         """Return a blocking function that connects, and the way to run it."""
 
-    def _log_in(self, log_in: Callable[[], Connection]) -> Connection:
+    def _log_in(self, log_in: Callable[[Route], Connection], route: Route) -> Connection:
         try:
-            connection = log_in()
+            connection = log_in(route)
         except Exception as error:  # noqa: BLE001 - the engine or the backend may run any code of the user's
             failure = self._explain(error)
         else:
             self._has_connected = True
+            connection.host = route.find_host(connection.driver, connection.peer_address)
+            self._host = connection.host
             return connection
         # Outside the handler: the driver's error and its frames hold the password.
         raise failure
@@ -151,6 +163,8 @@ class Connection(ABC):
         self.begun_at = -inf
         #: The id of PostgreSQL's process for the session, once it was asked for.
         self.pid = 0
+        #: Its host, if the address has several.
+        self.host: Host | None = None
         #: The search path, if the store has put its schema on it.
         self.search_path: str | None = None
         self._pid_of_handshake = _pid_of(driver) if database.is_postgres else 0
@@ -161,6 +175,13 @@ class Connection(ABC):
         # libpq closes its own descriptor in any thread, and the number may then belong to another file.
         has_socket = database.is_postgres and hasattr(driver, "fileno")
         self._socket = socket.socket(fileno=socket.dup(driver.fileno())) if has_socket else None
+
+    def peer_address(self) -> str:
+        """Return the IP address of the server, or an empty text if that is not known."""
+        with suppress(OSError):
+            if self._socket is not None and self._socket.family in (socket.AF_INET, socket.AF_INET6):
+                return str(self._socket.getpeername()[0])
+        return ""
 
     # --- in Trio's thread
 

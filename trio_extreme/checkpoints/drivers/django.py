@@ -24,7 +24,9 @@ from trio_extreme.checkpoints.drivers.django_aliases import (
     close_old_connections,
     in_place,
 )
+from trio_extreme.checkpoints.drivers.django_routers import RouterWatch
 from trio_extreme.checkpoints.drivers.framework import FrameworkConnection, Hook, Tolerated, call_each, require_api
+from trio_extreme.checkpoints.drivers.hosts import Route
 from trio_extreme.checkpoints.drivers.jobs import Start, start_in_thread
 from trio_extreme.checkpoints.sql.session import check_statement
 from trio_extreme.checkpoints.sql.statements import Result
@@ -44,19 +46,23 @@ class Database(base.Database):
             raise InvalidArgument(f"using must be an alias in settings.DATABASES: {' or '.join(connections.settings)}")
         self.alias = alias
         self.dialect = connections[alias].vendor
+        self.router_watch = RouterWatch(alias)
 
     def __repr__(self) -> str:
         return f"using={self.alias}"
 
-    async def _prepare_login(self) -> tuple[Callable[[], Connection], Start]:
+    async def _prepare_login(self) -> tuple[Callable[[Route], Connection], Start]:
         require_api("trio_extreme.blocking", "DjangoCheckpoints")
         return self._connect, start_in_thread
 
-    def _connect(self) -> Connection:
+    def _connect(self, route: Route) -> Connection:
         wrapper = connections.create_connection(self.alias)
         # No lock or timeout may get into a pool. Without AUTOCOMMIT, `atomic` would not commit.
         options = {key: value for key, value in wrapper.settings_dict["OPTIONS"].items() if key != "pool"}
         wrapper.settings_dict = wrapper.settings_dict | {"OPTIONS": options, "AUTOCOMMIT": True}
+        if self.is_postgres:
+            get_parameters = wrapper.get_connection_params
+            wrapper.get_connection_params = lambda: route.for_libpq(get_parameters())
         wrapper.inc_thread_sharing()
         try:
             # For the receivers of `connection_created`.
@@ -70,6 +76,8 @@ class Database(base.Database):
 
 class Connection(FrameworkConnection):
     """A connection of Django that any thread may use."""
+
+    database: Database
 
     def __init__(self, database: Database, wrapper: Any) -> None:
         super().__init__(database, wrapper.connection)
@@ -104,7 +112,11 @@ class Connection(FrameworkConnection):
         # Handlers may close the thread's connections, as Celery does around a task. Ours holds the lock.
         wrapper.close = _keep_open
         try:
-            with self._others.in_use(is_worker_thread=self._has_worker_threads), in_place(wrapper):
+            with (
+                self._others.in_use(is_worker_thread=self._has_worker_threads),
+                in_place(wrapper),
+                self.database.router_watch.watching(),
+            ):
                 yield
         finally:
             del wrapper.close

@@ -21,6 +21,7 @@ from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.drivers import base
 from trio_extreme.checkpoints.drivers.base import CANCEL_TIME, Status
 from trio_extreme.checkpoints.drivers.callers import find_caller
+from trio_extreme.checkpoints.drivers.hosts import Route
 from trio_extreme.checkpoints.drivers.jobs import Job, Start, start_in_thread
 from trio_extreme.checkpoints.sql.errors import first_line
 from trio_extreme.checkpoints.sql.statements import Result
@@ -64,7 +65,7 @@ class Database(base.Database):
         }
         return defaults | _parse(dsn)
 
-    async def _prepare_login(self) -> tuple[Callable[[], Connection], Start]:
+    async def _prepare_login(self) -> tuple[Callable[[Route], Connection], Start]:
         if self._get_dsn is not None:
             dsn = await self._ask_for_dsn(self._get_dsn)
             try:
@@ -89,8 +90,8 @@ class Database(base.Database):
         # Outside the handler, and without the text: both may hold a password.
         raise DatabaseUnavailable(f"{self.title} cannot be reached: the function dsn raised {name}")
 
-    def _connect(self, parameters: dict[str, Any]) -> Connection:
-        return Connection(self, psycopg.connect(autocommit=True, **parameters))
+    def _connect(self, parameters: dict[str, Any], route: Route) -> Connection:
+        return Connection(self, psycopg.connect(autocommit=True, **route.for_libpq(parameters)))
 
     def _explain(self, error: Exception) -> CheckpointError:
         if isinstance(error, psycopg.ProgrammingError):

@@ -7,7 +7,7 @@ import logging
 import re
 from collections.abc import Callable
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import lru_cache, partial
 from itertools import count
 from typing import Any, TypeVar
@@ -19,7 +19,9 @@ from trio_extreme.checkpoints.drivers import base
 from trio_extreme.checkpoints.drivers.base import Status
 from trio_extreme.checkpoints.drivers.callers import Caller
 from trio_extreme.checkpoints.drivers.framework import FrameworkConnection, Hook, Tolerated, require_api
+from trio_extreme.checkpoints.drivers.hosts import Route
 from trio_extreme.checkpoints.drivers.jobs import Start, start_in_thread
+from trio_extreme.checkpoints.drivers.sqlalchemy_hosts import following
 from trio_extreme.checkpoints.drivers.sqlalchemy_sessions import HandlerSession, Sessions
 from trio_extreme.checkpoints.sql.errors import MYSQL
 from trio_extreme.checkpoints.sql.session import OWN_TRANSACTION, check_statement
@@ -90,7 +92,7 @@ class Database(base.Database):
             parts = {}
         return " ".join(f"{key}={value}" for key, value in parts.items() if value) or f"of {url.drivername}"
 
-    async def _prepare_login(self) -> tuple[Callable[[], Connection], Start]:
+    async def _prepare_login(self) -> tuple[Callable[[Route], Connection], Start]:
         if self.async_engine is None:
             require_api("trio_extreme.blocking", "SqlAlchemyCheckpoints with an Engine")
             return partial(self._connect, start_in_thread, None), start_in_thread
@@ -99,12 +101,13 @@ class Database(base.Database):
         start = partial(_start_on_loop, loop)
         return partial(self._connect, start, loop), start
 
-    def _connect(self, start: Start, loop: asyncio.AbstractEventLoop | None) -> Connection:
+    def _connect(self, start: Start, loop: asyncio.AbstractEventLoop | None, route: Route) -> Connection:
         # A pool of its own logs in as the engine's does, with its events. So no lock or timeout can get into that one.
         pool = self.engine.pool.recreate() if self._needs_own_pool else None
         if pool is not None and self.engine.driver == "psycopg2":
             event.listen(pool, "connect", _try_transaction, insert=True)
-        pooled = self.engine.raw_connection() if pool is None else pool.connect()
+        with following(route, self.engine.dialect) if self.is_postgres else nullcontext():
+            pooled = self.engine.raw_connection() if pool is None else pool.connect()
         try:
             connection = _GuardedConnection(self.engine, pooled)
             # The hooks of the engine and the pool may have made settings, which a rollback would undo.

@@ -16,6 +16,7 @@ from trio_extreme.checkpoints.sql.driver_session import DriverSession
 from trio_extreme.checkpoints.sql.errors import leaves_of
 from trio_extreme.checkpoints.sql.postgres.pool import Pool, logging_in, make_room, using_pool
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
+from trio_extreme.checkpoints.sql.postgres.setup_retries import until_set_up
 from trio_extreme.checkpoints.sql.postgres.tables import Memory
 from trio_extreme.checkpoints.sql.session import Db, Session
 from trio_extreme.checkpoints.sql.store import SqlCheckpoints
@@ -101,6 +102,13 @@ class DriverStore(SqlCheckpoints[Db]):
     @asynccontextmanager
     async def _open(self, name: str) -> AsyncIterator[Any]:
         """Connect, create the tables, load the checkpoint, and keep the connection alive during the block."""
+        async with AsyncExitStack() as stack:
+            yield await until_set_up(
+                lambda limit: stack.enter_async_context(self._open_once(name, limit)), self, self._timeout / 2
+            )
+
+    @asynccontextmanager
+    async def _open_once(self, name: str, setup_lock_limit: float) -> AsyncIterator[DriverSession]:
         memory = self._memories.setdefault(name, Memory())
         try:
             connection = await self._database.connect()
@@ -109,6 +117,8 @@ class DriverStore(SqlCheckpoints[Db]):
             raise
         try:
             session = self._session_class()(name, self, connection, memory, is_concurrent=False)
+            if isinstance(session, PostgresSession):
+                session.setup_lock_limit = setup_lock_limit
             async with AsyncExitStack() as stack:
                 with logging_in(connection):
                     await stack.enter_async_context(session.prepared(self._schema))

@@ -124,7 +124,8 @@ class Heartbeat:
         deadline = 0.0
         other = None
         try:
-            login = await self._database.begin_login()
+            # Any other host lacks our session, and a silent one would use up the time of the check.
+            login = await self._database.begin_login(self._connection.host)
             deadline = trio.current_time() + self._database.timeout
             with trio.move_on_at(deadline):
                 other = await self._database.connect(login)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from time import monotonic
 from typing import Any
 
@@ -11,6 +12,8 @@ from trio_extreme.checkpoints.drivers.callers import until_loop_runs
 from trio_extreme.checkpoints.sql.driver_session import DriverSession
 from trio_extreme.checkpoints.sql.errors import NO_PRIVILEGE
 
+logger = logging.getLogger("trio_extreme.listeners")
+
 _KEY = "(CAST(classid AS bigint) << 32 | CAST(objid AS bigint))"
 _GRANTED = """
     locktype = 'advisory' AND granted AND objsubid = 1
@@ -18,10 +21,12 @@ _GRANTED = """
 """
 
 # No timeout of the server runs while it waits for the rest of a pipeline or a COPY, or for a result to be read. So a
-# failed attempt returns the holder that the server has waited for longest.
+# failed attempt returns the holder that the server has waited for longest. With `track_activities` off, a healthy
+# holder has no `state_change`, so nothing tells it from a frozen one.
 _TRY = f"""
     SELECT CASE WHEN pg_try_advisory_lock{{}}(CAST(%s AS bigint)) THEN 'taken' ELSE (
-        SELECT concat_ws(' ', pid, state_change, bytes_processed)
+        SELECT CASE WHEN state_change IS NULL THEN 'untracked'
+            ELSE concat_ws(' ', pid, state_change, bytes_processed) END
         FROM pg_locks JOIN pg_stat_activity USING (pid) LEFT JOIN pg_stat_progress_copy USING (pid, datname)
         WHERE {_GRANTED} AND {_KEY} = %s AND wait_event_type = 'Client' ORDER BY state_change LIMIT 1
     ) END
@@ -54,6 +59,9 @@ class AdvisoryLocks:
         connection.begun_at = monotonic()
         if report == "taken":
             return True
+        if report == "untracked":
+            self._warn_of_tracking()
+            report = None
         now = trio.current_time()
         before, since = self._reports.get(key, (None, now))
         if report is None or report != before:
@@ -61,6 +69,17 @@ class AdvisoryLocks:
         elif now - since > connection.database.timeout:
             await self._session.try_statement(NO_PRIVILEGE, _TERMINATE, int(report.split()[0]))
         return False
+
+    def _warn_of_tracking(self) -> None:
+        database = self._session.connection.database
+        if not database.has_warned_of_tracking:
+            database.has_warned_of_tracking = True
+            logger.warning(
+                "%s has track_activities = off for the active replica of listener %r. If that replica freezes during "
+                "a pipeline, a COPY or a large result, no other replica can take over: set track_activities = on",
+                database.title,
+                self._session.name,
+            )
 
     async def release(self, key: int, *, shared: bool = False) -> None:
         await self._session.query(f"SELECT pg_advisory_unlock{'_shared' * shared}(CAST(%s AS bigint))", key)

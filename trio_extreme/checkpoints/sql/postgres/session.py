@@ -15,10 +15,12 @@ from typing import Any
 
 import trio
 
+from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.drivers.base import Connection
 from trio_extreme.checkpoints.sql.driver_session import DriverSession
 from trio_extreme.checkpoints.sql.errors import (
     NO_TABLE,
+    READ_ONLY,
     Cause,
     classify,
     code_of,
@@ -26,7 +28,7 @@ from trio_extreme.checkpoints.sql.errors import (
 from trio_extreme.checkpoints.sql.postgres import tables
 from trio_extreme.checkpoints.sql.postgres.heartbeat import Heartbeat
 from trio_extreme.checkpoints.sql.postgres.locks import OF_HOLDERS, AdvisoryLocks
-from trio_extreme.checkpoints.sql.postgres.setup import can_be_shortened, needed_again
+from trio_extreme.checkpoints.sql.postgres.setup import FIRST_LOCK_LIMIT, can_be_shortened, needed_again
 from trio_extreme.checkpoints.sql.session import Move
 from trio_extreme.checkpoints.sql.statements import (
     POSTGRES_CHECK_AND_LOAD,
@@ -75,6 +77,8 @@ class PostgresSession(DriverSession):
     ) -> None:
         super().__init__(name, store, connection, memory, is_concurrent=is_concurrent)
         self.heartbeat = Heartbeat(connection)
+        #: Seconds for which `setup` may wait for a lock in `prepared`.
+        self.setup_lock_limit = FIRST_LOCK_LIMIT
         self._plans = _Plans.NONE
         self.locks = AdvisoryLocks(self)
         self._marks: tuple[int, ...] = ()
@@ -218,6 +222,12 @@ class PostgresSession(DriverSession):
 
     # --- who is to blame
 
+    def _unavailable(self, error: BaseException, problem: str = "is unavailable") -> DatabaseUnavailable:
+        # After a failover, the order of the connection string applies again, or a standby would be chosen for ever.
+        if code_of(error) == READ_ONLY or (self.is_lost and not self.is_concurrent):
+            self.connection.database.forget_host()
+        return super()._unavailable(error, problem)
+
     def _diagnose(self, error: Exception) -> CheckpointError | None:
         if failure := super()._diagnose(error):
             return failure
@@ -247,9 +257,7 @@ class PostgresSession(DriverSession):
         memory = self._memory
         self._schema = schema
         self._set_timeouts()
-        self._table = tables.prepare_tables(
-            self.connection, self.name, schema, partial(self._run_setup, self._setup), memory
-        )
+        self._table = tables.prepare_tables(self.connection, self.name, schema, self._run_all_setup, memory)
         self._isolation = tables.isolation_level(self.connection)
         if self._isolation != "read committed":
             # A rebuild would fail after waiting for a row, or not see what was committed meanwhile.
@@ -261,6 +269,10 @@ class PostgresSession(DriverSession):
         memory.table = self._table
         memory.is_interrupted = False
         self._load()
+
+    def _run_all_setup(self) -> None:
+        with tables.giving_way(self.connection, self._setup, self.setup_lock_limit):
+            self._run_setup(self._setup)
 
     def _format(self, sql: str) -> str:
         return sql.format(table=self.table, id=self._table.id)

@@ -1,4 +1,4 @@
-"""Finds the part of a store's `setup` that a further connection needs. It does no I/O.
+"""Reads a store's `setup`: which part a further connection needs, and whether it can be retried. It does no I/O.
 
 The listener's own connection has run all of it. `CREATE INDEX IF NOT EXISTS` would wait for each open transaction on
 its table, even if the index exists, and all writers would queue behind it.
@@ -7,8 +7,13 @@ its table, even if the index exists, and all writers would queue behind it.
 from __future__ import annotations
 
 import re
+from itertools import takewhile
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
+from trio_extreme.errors import CheckpointError
+
+FIRST_LOCK_LIMIT = 0.1
+"""Seconds for which a lock request of `setup` may at first hold up the queries that queue behind it."""
 
 _TOKEN = re.compile(
     r"""
@@ -31,10 +36,31 @@ _OF_SESSION = re.compile(r"(set|prepare|load|select\s+set_config)\b", re.IGNOREC
 _OF_ROWS = re.compile(r"(insert|update|delete|merge)\b", re.IGNORECASE)
 _ALTER = re.compile(r"alter\s+table\b", re.IGNORECASE)
 _REVERSIBLE = re.compile(r"\b(drop|rename|disable|no\s+force)\b", re.IGNORECASE)
+_PREAMBLE = re.compile(r"(begin|start|set|select\s+set_config)\b", re.IGNORECASE)
+_CATCHES_TIMEOUT = re.compile(r"\b(when|or)\s+(others|lock_not_available)\b", re.IGNORECASE)
 
 
 class SetupBlocked(DatabaseUnavailable):
     """`setup` did not get a lock in time on a further connection."""
+
+
+class SetupGaveWay(CheckpointError):
+    """`setup` did not get a lock within the store's limit, and was rolled back. The store retries it."""
+
+    def __init__(self, setup: str) -> None:
+        super().__init__("setup has given up a lock request")
+        self.setup = setup
+
+
+def can_give_way(setup: str) -> bool:
+    """Return whether the store may limit the lock requests of `setup`.
+
+    It may not if `setup` begins with its own limit, or could catch the error and so skip a statement unnoticed.
+    """
+    preamble = takewhile(_PREAMBLE.match, _split(setup) or ())
+    if any("lock_timeout" in statement.lower() for statement in preamble):
+        return False
+    return _CATCHES_TIMEOUT.search(setup) is None or can_be_shortened(setup)
 
 
 def needed_again(setup: str) -> str:

@@ -19,8 +19,8 @@ from typing import NamedTuple
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.drivers.base import Connection
-from trio_extreme.checkpoints.sql.errors import NO_TABLE, code_of, first_line
-from trio_extreme.checkpoints.sql.postgres.setup import SetupBlocked
+from trio_extreme.checkpoints.sql.errors import NO_LOCK, NO_TABLE, code_of, first_line
+from trio_extreme.checkpoints.sql.postgres.setup import FIRST_LOCK_LIMIT, SetupBlocked, SetupGaveWay, can_give_way
 from trio_extreme.checkpoints.sql.statements import POSTGRES, TABLE_NAME
 from trio_extreme.checkpoints.sql.store import OBSERVER
 from trio_extreme.errors import CheckpointError, InvalidArgument
@@ -36,13 +36,15 @@ _PUT_ON_PATH = """
     WHERE schema <> ALL (CAST(current_schemas(false) AS text[]))
 """
 _LOCK_SETUP = "SELECT 1 FROM pg_advisory_xact_lock(CAST(%s AS bigint))"
+_LOWER_LOCK_TIMEOUT = """
+    SELECT set_config('lock_timeout', CAST(wanted AS text), true)
+    FROM CAST(%s AS integer) AS wanted, CAST(current_setting('lock_timeout') AS interval) AS own
+    WHERE extract(epoch FROM own) * 1000 NOT BETWEEN 1 AND wanted - 1
+"""
 _RESTORES = "SELECT pid FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'pg_restore'"
 _PATH_ENTRY = re.compile(r'"((?:[^"]|"")*)"|([^,\s]+)')
 
 READ_COMMITTED = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
-
-_SETUP_LOCK_TIMEOUT = 100
-"""Milliseconds for which the `setup` of a further connection may hold up the writers that queue behind it."""
 
 _MISTAKES = ("20", "21", "26", "34", "3D", "3F", "42", "44", "P0")
 """The classes of errors that a wrong `setup` causes."""
@@ -116,6 +118,21 @@ def prepare_tables(
     return table._replace(lock_id=first.id, current_schema=current)
 
 
+@contextmanager
+def giving_way(connection: Connection, setup: str, limit: float) -> Iterator[None]:
+    """Raise `SetupGaveWay` if `setup`, which runs in the block, waits longer than `limit` seconds for a lock.
+
+    A lower `lock_timeout` of the session stays in force, and its error is passed on.
+    """
+    is_limited = bool(setup and can_give_way(setup) and connection.fetch(_LOWER_LOCK_TIMEOUT, round(limit * 1000)))
+    try:
+        yield
+    except connection.errors as error:
+        if is_limited and code_of(error) == NO_LOCK:
+            raise SetupGaveWay(setup) from error
+        raise
+
+
 def prepare_further(connection: Connection, table: Table, schema: str | None, setup: Callable[[], None] | None) -> None:
     """Prepare a connection of the pool. It creates no table, because a restore may have dropped it."""
     if schema is not None:
@@ -124,13 +141,13 @@ def prepare_further(connection: Connection, table: Table, schema: str | None, se
         return
     try:
         with read_committed(connection):
-            connection.execute(f"SET LOCAL lock_timeout = {_SETUP_LOCK_TIMEOUT}")
+            connection.execute(f"SET LOCAL lock_timeout = {round(FIRST_LOCK_LIMIT * 1000)}")
             connection.execute(_LOCK_SETUP, lock_key("setup"))
             check_table(connection, table)
             with _blaming_setup():
                 setup()
     except connection.errors as error:
-        if code_of(error) != "55P03":
+        if code_of(error) != NO_LOCK:
             raise
         raise SetupBlocked(
             f"setup waits for a lock in {connection.database.title}. It runs on each new connection, unless it has "

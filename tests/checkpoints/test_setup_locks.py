@@ -1,0 +1,145 @@
+"""A `setup` that waits for a lock lets the other queries of its table run."""
+
+from contextlib import asynccontextmanager
+from functools import partial
+
+import psycopg
+import pytest
+import trio
+
+from tests.checkpoints.models import SETUP, until
+from tests.checkpoints.test_postgres_migrations import node
+from tests.support.listening import listen, running
+from tests.support.postgres import query
+from trio_extreme import PostgresCheckpoints
+from trio_extreme.checkpoints import DatabaseUnavailable
+
+__all__ = ["node"]
+
+pytestmark = pytest.mark.postgres
+in_thread = trio.to_thread.run_sync
+ALTER = "ALTER TABLE seen ADD COLUMN IF NOT EXISTS note TEXT"
+WAITING = "SELECT FROM pg_locks WHERE NOT granted AND locktype = 'relation'"
+
+
+async def ignore(event, db):
+    pass
+
+
+@pytest.fixture
+def reader(dsn):
+    """A connection with an open transaction that has read the table, as `pg_dump` has."""
+    query(dsn, SETUP)
+    with psycopg.connect(dsn) as connection:
+        connection.execute("SELECT * FROM seen")
+        yield connection
+
+
+@asynccontextmanager
+async def connecting(*stores):
+    """Run the `setup` of each store during the block, and wait for them after it."""
+    with trio.fail_after(30):
+        async with trio.open_nursery() as nursery:
+            for store in stores:
+                nursery.start_soon(store.load, "people")
+            yield
+
+
+async def test_queries_run_while_a_starting_replica_waits_behind_a_reader(conn, dsn, reader, caplog):
+    async def start_replica():
+        async with running(listen(conn, ignore, checkpoints=store, standby=True)):
+            pass
+
+    # A rollback does not undo PREPARE, which fails if it is repeated in the same session.
+    store = PostgresCheckpoints(dsn, setup=f"PREPARE one AS SELECT 1; {ALTER}", timeout=1)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(start_replica)
+        await until(lambda: query(dsn, WAITING))
+        assert await in_thread(query, f"{dsn}?options=-cstatement_timeout%3D5000", "SELECT * FROM seen") == []
+        await until(lambda: caplog.messages)
+        reader.rollback()
+    (warning,) = caplog.messages
+    assert "for a lock, and keeps retrying. It gives up each request after at most 0.5 s" in warning
+    assert query(dsn, "SELECT note FROM seen") == []
+
+
+async def test_replicas_start_beside_writers_whose_transactions_overlap(dsn):
+    async def write(delay):
+        await trio.sleep(delay)
+        while True:
+            await in_thread(query, dsn, "INSERT INTO seen VALUES (1); SELECT pg_sleep(0.6)")
+
+    query(dsn, SETUP)
+    async with trio.open_nursery() as nursery:
+        for delay in (0, 0.2, 0.4):
+            nursery.start_soon(write, delay)
+        await until(lambda: query(dsn, "SELECT FROM seen"))
+        async with connecting(*[PostgresCheckpoints(dsn, setup=ALTER)] * 2):
+            pass
+        nursery.cancel_scope.cancel()
+    assert query(dsn, "SELECT count(note) FROM seen") == [(0,)]
+
+
+async def test_many_listeners_retry_one_at_a_time(dsn, reader):
+    def count_attempts():
+        return query(dsn, "SELECT last_value FROM attempts")[0][0]
+
+    query(dsn, "CREATE SEQUENCE attempts")
+    stores = [PostgresCheckpoints(dsn, setup=f"SELECT nextval('attempts'); {ALTER}", timeout=1) for _ in range(8)]
+    async with connecting(*stores):
+        await until(lambda: count_attempts() >= 10)
+        before = count_attempts()
+        await trio.sleep(2)
+        # One retry and its pause take more than a second by now. Without a pause, there would be four.
+        assert count_attempts() - before <= 2
+        reader.rollback()
+
+
+async def test_the_limit_does_not_apply_to_the_wait_for_another_replicas_setup(dsn):
+    def address():
+        logins.append(dsn)
+        return dsn
+
+    logins = []
+    async with connecting(PostgresCheckpoints(dsn, setup="SELECT pg_sleep(1)")):
+        await until(lambda: query(dsn, "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'"))
+        assert await PostgresCheckpoints(address, setup=SETUP).load("people") is None
+    assert len(logins) == 1
+
+
+@pytest.mark.parametrize(
+    ("options", "setup"), [("?options=-clock_timeout%3D50", ALTER), ("", f"SET lock_timeout = 300; {ALTER}")]
+)
+async def test_the_programs_own_lock_timeout_is_still_reported(dsn, reader, options, setup):
+    with trio.fail_after(10), pytest.raises(DatabaseUnavailable, match="lock timeout"):
+        await PostgresCheckpoints(dsn + options, setup=setup).load("people")
+
+
+async def test_a_setup_that_catches_all_errors_skips_no_statement(dsn, reader):
+    setup = f"DO $$ BEGIN {ALTER}; EXCEPTION WHEN OTHERS THEN NULL; END $$"
+    async with connecting(PostgresCheckpoints(dsn, setup=setup)):
+        await until(partial(query, dsn, WAITING))
+        await trio.sleep(0.4)
+        reader.rollback()
+    assert query(dsn, "SELECT note FROM seen") == []
+
+
+@pytest.mark.parametrize(
+    ("options", "setup", "expected"),
+    [
+        ("", ALTER, "0"),
+        ("", f"BEGIN; {ALTER}; COMMIT", "0"),
+        ("", f"{ALTER}; SET lock_timeout = '7s'", "7s"),
+        ("?options=-clock_timeout%3D1min", ALTER, "1min"),
+    ],
+)
+async def test_handlers_keep_their_lock_timeout_after_a_retry(dsn, reader, options, setup, expected):
+    async def release():
+        await until(partial(query, dsn, WAITING))
+        await until(lambda: not query(dsn, WAITING))
+        reader.rollback()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(release)
+        async with PostgresCheckpoints(dsn + options, setup=setup).begin("people") as db:
+            assert await db.fetchall("SHOW lock_timeout") == [(expected,)]
