@@ -128,6 +128,26 @@ def test_asyncpg_reports_a_wrong_password_without_trying_the_next_host(driver, s
     assert "refuses the connection" in str(error)
 
 
+@each_driver(["asyncpg"])
+def test_asyncpg_passes_a_standby_on_its_way_to_the_primary(driver, start, postgres):
+    def connect(**parameters):
+        # The first host stands for a standby: its sessions are read-only.
+        is_first = parameters["host"] == "localhost"
+        return real(**parameters, server_settings={"default_transaction_read_only": "on" if is_first else "off"})
+
+    address = address_of(postgres.port, postgres.port).replace("127.0.0.1", "localhost", 1)
+    engine = driver.engine(address, poolclass=NullPool)
+    real = engine.dialect.connect
+    engine.dialect.connect = connect
+    start(driver=driver, store=SqlAlchemyCheckpoints(engine)).until_in(LIVE)
+
+
+def test_lists_of_different_lengths_are_reported_by_the_driver(start, postgres):
+    address = address_of(postgres.port, postgres.port).replace("host=", "host=127.0.0.1,")
+    replica = start(store=PostgresCheckpoints(address))
+    replica.until(lambda: "could not match 2 port numbers to 3 hosts" in str(replica.status.last_error))
+
+
 # --- promotions
 
 

@@ -1,6 +1,7 @@
 """Programs that send their reads to a replica: Django's routers, and SQLAlchemy's `get_bind`."""
 
 from collections import Counter
+from contextvars import ContextVar
 from functools import cache
 from unittest import mock
 
@@ -71,6 +72,20 @@ class OtherDatabaseRouter(Router):
         return self.replica
 
 
+class PinningRouter(Router):
+    """Reads from the primary after a write."""
+
+    has_written = ContextVar("has_written", default=False)
+
+    def db_for_read(self, model, **hints):
+        self.calls["pinned"] += self.has_written.get()
+        return self.replica
+
+    def db_for_write(self, model, **hints):
+        self.has_written.set(True)
+        return self.primary
+
+
 async def count(event, db):
     sales = sales_model().objects.get(pk=1)
     sales.many += 1
@@ -102,7 +117,13 @@ def run(start, shop, dsn):
 @with_django
 @pytest.mark.parametrize("options", [{"batch": 100}, {"partitions": 2}], ids=str)
 def test_a_router_that_reads_from_a_replica_is_reported_once(driver, run, caplog, options):
-    router = run(Router, count, **options)
+    async def handle(event, db):
+        from django.db import router  # noqa: PLC0415 - as above
+
+        await count(event, db)
+        router.db_for_read(type("Stock", (), {}))
+
+    router = run(Router, handle, **options)
     (warning,) = caplog.messages
     assert f"reads Sales from {router.replica!r}, but writes it to {router.primary!r}" in warning
     assert warning.endswith(f"connections[{router.primary!r}].in_atomic_block:\n        return {router.primary!r}")
@@ -120,6 +141,15 @@ def test_the_remedy_counts_each_event_and_the_store_asks_the_router_nothing(driv
 def test_a_model_of_another_database_is_not_reported(driver, run, caplog, kind):
     router = run(kind, read)
     assert (router.calls, caplog.messages) == ({"read": 5, "write": 1}, [])
+
+
+@with_django
+def test_the_stores_question_does_not_count_as_a_write(driver, run):
+    async def read_twice(event, db):
+        await read(event, db)
+        await read(event, db)
+
+    assert run(PinningRouter, read_twice).calls["pinned"] == 0
 
 
 @with_django

@@ -108,10 +108,11 @@ async def test_the_limit_does_not_apply_to_the_wait_for_another_replicas_setup(d
 
 
 @pytest.mark.parametrize(
-    ("options", "setup"), [("?options=-clock_timeout%3D50", ALTER), ("", f"SET lock_timeout = 300; {ALTER}")]
+    ("options", "setup"),
+    [("?options=-clock_timeout%3D50", ALTER), ("", f"SET lock_timeout = 300; {ALTER}"), ("", "LOCK seen NOWAIT")],
 )
 async def test_the_programs_own_lock_timeout_is_still_reported(dsn, reader, options, setup):
-    with trio.fail_after(10), pytest.raises(DatabaseUnavailable, match="lock timeout"):
+    with trio.fail_after(10), pytest.raises(DatabaseUnavailable, match=r"lock timeout|could not obtain lock"):
         await PostgresCheckpoints(dsn + options, setup=setup).load("people")
 
 

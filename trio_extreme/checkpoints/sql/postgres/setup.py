@@ -37,7 +37,7 @@ _OF_ROWS = re.compile(r"(insert|update|delete|merge)\b", re.IGNORECASE)
 _ALTER = re.compile(r"alter\s+table\b", re.IGNORECASE)
 _REVERSIBLE = re.compile(r"\b(drop|rename|disable|no\s+force)\b", re.IGNORECASE)
 _PREAMBLE = re.compile(r"(begin|start|set|select\s+set_config)\b", re.IGNORECASE)
-_CATCHES_TIMEOUT = re.compile(r"\b(when|or)\s+(others|lock_not_available)\b", re.IGNORECASE)
+_HANDLES_LOCKS = re.compile(r"\b(nowait|(when|or)\s+(others|lock_not_available))\b", re.IGNORECASE)
 
 
 class SetupBlocked(DatabaseUnavailable):
@@ -55,12 +55,12 @@ class SetupGaveWay(CheckpointError):
 def can_give_way(setup: str) -> bool:
     """Return whether the store may limit the lock requests of `setup`.
 
-    It may not if `setup` begins with its own limit, or could catch the error and so skip a statement unnoticed.
+    It may not if `setup` begins with its own limit, uses NOWAIT, or could catch the error and skip a statement.
     """
     preamble = takewhile(_PREAMBLE.match, _split(setup) or ())
     if any("lock_timeout" in statement.lower() for statement in preamble):
         return False
-    return _CATCHES_TIMEOUT.search(setup) is None or can_be_shortened(setup)
+    return _HANDLES_LOCKS.search(setup) is None or can_be_shortened(setup)
 
 
 def needed_again(setup: str) -> str:
