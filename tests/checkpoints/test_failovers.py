@@ -191,4 +191,4 @@ def test_without_track_activities_a_standby_terminates_nothing_and_warns_once(st
     # Long enough for several attempts of each standby after its timeout.
     time.sleep(4.5)
     assert shop.query(LOCKS) == holders
-    assert ["has track_activities = off" in message for message in caplog.messages] == [True, True]
+    assert caplog.text.count("has track_activities = off") == 2

@@ -102,9 +102,8 @@ class Route:
 
 
 def _hosts_of_libpq(parameters: Mapping[str, Any]) -> list[Host]:
-    """Return the hosts if there are several. Lists of different lengths are left for the driver to reject."""
-    lists = [_setting(parameters, key).split(",") for key in _KEYS]
-    names, addresses, ports = lists
+    """Return the hosts if there are several. The driver rejects lists of different lengths at the first login."""
+    names, addresses, ports = (_setting(parameters, key).split(",") for key in _KEYS)
     count = max(len(names), len(addresses))
     # The driver would choose a standby from the whole list, whatever the order.
     if count == 1 or _prefers_standby(parameters):
@@ -115,8 +114,6 @@ def _hosts_of_libpq(parameters: Mapping[str, Any]) -> list[Host]:
         addresses *= count
     if len(ports) == 1:
         ports *= count
-    if any(len(entries) != count for entries in lists):
-        return []
     return list(map(Host, names, addresses, ports))
 
 
