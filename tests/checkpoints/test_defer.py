@@ -316,6 +316,24 @@ async def test_one_deferred_statement_needs_no_thread(shop, monkeypatch):
     assert shop.model.rows() == [0]
 
 
+@in_postgres
+async def test_a_transaction_of_several_deferred_statements_needs_one_thread(shop, monkeypatch):
+    def count_thread(*args):
+        threads.append(args)
+        start_thread_soon(*args)
+
+    threads = []
+    start_thread_soon = trio.lowlevel.start_thread_soon
+    store = shop.store(timeout=600)
+    async with store.hold("people"):
+        with monkeypatch.context() as patch:
+            patch.setattr(trio.lowlevel, "start_thread_soon", count_thread)
+            async with store.transaction("people", None, "0@people") as db:
+                db.defer(shop.insert, [0])
+                db.defer(shop.insert, [1])
+    assert (shop.model.rows(), len(threads)) == ([0, 1], 1)
+
+
 @pytest.mark.parametrize("count", [0, 1])
 @in_postgres
 async def test_a_deferred_statement_that_a_timeout_has_cancelled_is_not_lost(shop, count):

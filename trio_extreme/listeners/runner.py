@@ -26,7 +26,7 @@ from trio_extreme.listeners.retry_logging import Outage, log_further_error
 from trio_extreme.listeners.run import Run
 from trio_extreme.listeners.source import Frontier
 from trio_extreme.listeners.stalls import Waits
-from trio_extreme.listeners.status import Activity, ListenerStatus
+from trio_extreme.listeners.status import Activity, ListenerState, ListenerStatus
 from trio_extreme.model.events import Event
 from trio_extreme.model.values import Position
 from trio_extreme.net.nursery import open_first_error_nursery
@@ -221,6 +221,11 @@ class Runner(ABC):
     @property
     @abstractmethod
     def status(self) -> ListenerStatus: ...
+
+    @property
+    def state(self) -> ListenerState:
+        """The `state` of the status, which a subclass may know without measuring the lag."""
+        return self.status.state
 
     @abstractmethod
     def activities(self) -> dict[int, Activity]:

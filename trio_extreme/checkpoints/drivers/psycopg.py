@@ -163,8 +163,9 @@ class Connection(base.Connection):
         return Result([] if cursor.description is None else cursor.fetchall(), cursor.rowcount)
 
     def begin(self) -> None:
-        # Inside this block, psycopg refuses the connection's `commit` and `rollback`.
-        block = self.driver.transaction()
+        # Inside this block, psycopg refuses the connection's `commit` and `rollback`. Unlike the result of
+        # `driver.transaction()`, it can be committed in steps.
+        block = psycopg.Transaction(self.driver)
         with self._beginning(block):
             block.__enter__()
 
@@ -240,9 +241,9 @@ class Connection(base.Connection):
 
     @property
     def can_commit_in_steps(self) -> bool:
-        """Whether `steps_to_begin` has begun a transaction, and nothing has failed or ended it."""
+        """Whether the store has begun a transaction, and nothing has failed or ended it."""
         is_open = self.driver.pgconn.transaction_status == TransactionStatus.INTRANS
-        return is_open and isinstance(self._block, psycopg.Transaction)
+        return is_open and self._block is not None
 
     def steps_to_commit(self) -> Steps:
         block: Any = self._block

@@ -23,7 +23,7 @@ from trio_extreme.listeners.reaching import Waiter, Waiters
 from trio_extreme.listeners.run import Run
 from trio_extreme.listeners.runner import SEARCH_DELAY, Look, Replay, Runner
 from trio_extreme.listeners.stalls import Waits
-from trio_extreme.listeners.status import Activity, ListenerStatus
+from trio_extreme.listeners.status import Activity, ListenerState, ListenerStatus
 from trio_extreme.listeners.transactions import TransactionalProgress
 from trio_extreme.model.events import Event
 from trio_extreme.model.values import Position
@@ -58,6 +58,10 @@ class PartitionedRunner(Runner):
     @property
     def status(self) -> ListenerStatus:
         return self._view.status
+
+    @property
+    def state(self) -> ListenerState:
+        return self._view.state
 
     def activities(self) -> dict[int, Activity]:
         return {
@@ -152,7 +156,7 @@ class PartitionedRunner(Runner):
     # --- reached
 
     def _describe_place(self) -> str:
-        return f"{self.waits.who}, whose slowest partition is at {self.status.place}"
+        return f"{self.waits.who}, whose slowest partition is at {self._view.slowest}"
 
     async def reached(self, checkpoint: int | Position) -> None:
         view = self._view

@@ -167,18 +167,28 @@ class View:
         return Measure(_public(end), events, max(ages, default=0.0))
 
     @property
+    def state(self) -> ListenerState:
+        return self._state_of(list(self.workers.values()))
+
+    @property
+    def slowest(self) -> Any:
+        """The `place` of the status."""
+        return _public(min(self._current_places(), default=None))
+
+    def _state_of(self, workers: list[Worker]) -> ListenerState:
+        states = {worker.run.state for worker in workers}
+        return self._source.unless_offline(next((state for state in _WORST_FIRST if state in states), self._run.state))
+
+    @property
     def status(self) -> ListenerStatus:
         places = self._current_places()
         by_number = dict(self.workers)
         workers = list(by_number.values())
         place = min(places, default=None)
         lag = self._measure(place, workers)
-        states = {worker.run.state for worker in workers}
         handled = self._count_handled(workers)
         return ListenerStatus(
-            state=self._source.unless_offline(
-                next((state for state in _WORST_FIRST if state in states), self._run.state)
-            ),
+            state=self._state_of(workers),
             place=_public(place),
             end=lag.end,
             lag_events=lag.events,

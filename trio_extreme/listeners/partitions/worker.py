@@ -23,6 +23,7 @@ from trio_extreme.listeners.partitions.feeds import Feeds, Queue, index_after
 from trio_extreme.listeners.partitions.layouts import Layout, Stored, row_name
 from trio_extreme.listeners.partitions.options import Options
 from trio_extreme.listeners.partitions.rows import RowWatch
+from trio_extreme.listeners.progress import is_before
 from trio_extreme.listeners.retry_logging import Outage
 from trio_extreme.listeners.run import CheckpointedRun, Run
 from trio_extreme.listeners.runner import DATABASE_DELAY
@@ -167,7 +168,11 @@ class Worker:
 
     def _left(self) -> Sequence[Event]:
         events = self._events
-        return events[index_after(events, self.progress.checkpoint) :]
+        checkpoint = self.progress.checkpoint
+        # `reached` asks hundreds of times a second, and the events are usually in one open transaction.
+        if not events or is_before(checkpoint, events[0].checkpoint):
+            return events
+        return events[index_after(events, checkpoint) :]
 
     async def work(self) -> None:
         self.task = trio.lowlevel.current_task()

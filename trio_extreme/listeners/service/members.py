@@ -94,7 +94,7 @@ class Member:
         now = trio.current_time()
         sightings = {}
         stuck = {}
-        state = self.listener._snapshot().state
+        state = self.listener._runner.state if isinstance(self.listener, Listener) else self.listener._snapshot().state
         if isinstance(self.listener, Listener) and state not in _HALTED:
             for number, activity in self.listener._runner.activities().items():
                 # A standby remembers its failure, because replicas can take turns at an event that times out.
