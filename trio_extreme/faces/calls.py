@@ -157,12 +157,7 @@ class Call(Job):
         return self.callback(self, function, is_isolated=True, is_concurrent=is_concurrent).wait()
 
     def visit_handlers(self, function: Callable[[], Awaitable[Any]], *, is_concurrent: bool = False) -> Awaitable[Any]:
-        async def there() -> Any:
-            current_visit.set(callback)
-            return await function()
-
-        callback = self.callback(self, there, is_isolated=True, is_concurrent=is_concurrent)
-        return callback.wait()
+        return self.callback(self, function, is_isolated=True, is_concurrent=is_concurrent, is_visit=True).wait()
 
     @abstractmethod
     def send(self, callback: Callback) -> None:
@@ -216,6 +211,7 @@ class Callback(ABC):
         is_cleanup: bool = False,
         is_isolated: bool = False,
         is_concurrent: bool = False,
+        is_visit: bool = False,
     ) -> None:
         self.call = call
         self.is_concurrent = is_concurrent
@@ -228,6 +224,7 @@ class Callback(ABC):
         self.value: Any = None
         self._function = function
         self._is_cleanup = is_cleanup
+        self._is_visit = is_visit
         # For a function that gets a context of its own: the variables of the Trio task.
         self._variables = copy_context() if is_isolated else None
         self._is_started = self._is_finished = False
@@ -288,6 +285,8 @@ class Callback(ABC):
         for variable, value in self._variables.items():
             if variable not in (current_call, on_behalf_of) and self.call.context.get(variable, _UNSET) is not value:
                 variable.set(value)
+        if self._is_visit:
+            current_visit.set(self)
         return await self._function()
 
     def fail(self, error: BaseException) -> None:

@@ -38,12 +38,12 @@ class Job(Generic[T]):
 
     def __init__(self, function: Callable[[], T], start: Start = start_in_thread) -> None:
         self.done = trio.Event()
-        self._token = trio.lowlevel.current_trio_token()
         try:
             self._future: Future[T] = start(function)
         except RuntimeError as error:
             raise DatabaseUnavailable(f"the store cannot call its database: {error}") from error
-        self._future.add_done_callback(self._wake)
+        # A method of the job would form a cycle, which keeps the result until the garbage collector runs.
+        self._future.add_done_callback(partial(_wake, trio.lowlevel.current_trio_token(), self.done))
 
     def result(self) -> T:
         """Return what the function returned, or raise what it raised."""
@@ -68,6 +68,7 @@ class Job(Generic[T]):
 
         self._future.add_done_callback(dispose_of_result)
 
-    def _wake(self, _: object) -> None:
-        with suppress(trio.RunFinishedError):
-            self._token.run_sync_soon(self.done.set)
+
+def _wake(token: trio.lowlevel.TrioToken, done: trio.Event, _: object) -> None:
+    with suppress(trio.RunFinishedError):
+        token.run_sync_soon(done.set)
