@@ -14,7 +14,7 @@ from psycopg.adapt import Dumper
 from tests.checkpoints.own_stores import in_shops, shop
 from tests.faces.using import AIO, until
 from tests.support.postgres import query
-from trio_extreme import STOP, CheckpointError, EventTypes, NewEvent, Park, Skip, blocking
+from trio_extreme import STOP, CheckpointError, EventTypes, NewEvent, Park, Skip, SqliteTransaction, blocking
 from trio_extreme.faces.calls import Callback
 
 __all__ = ["shop"]
@@ -139,6 +139,65 @@ async def test_upcasters_stay_in_the_trio_thread_and_a_bad_event_fails_in_its_tu
     async with shop.running(handlers, batch=500, on_error=Park("parked")) as listener:
         await shop.face.do(listener.reached(written))
     assert (shop.notes(), shop.parked(), threads) == (["tea", "jam", "oil"], [3], {TRIO_THREAD})
+
+
+@in_shops(FACES, ["sqlite"])
+async def test_an_upcaster_sees_what_earlier_handlers_have_done(shop):
+    async def handle(event, db):
+        handled.append(event.body.item)
+
+    handled = []
+    types = EventTypes()
+    types.add(Placed, older={"Ordered": lambda _: {"item": f"after {handled[-1]}"}})
+    handlers = shop.face.module.Handlers(types)
+    handlers.on(Placed)(shop.face.function(handle))
+    events = [types.encode(Placed("tea")), NewEvent("Ordered"), NewEvent("Ordered"), types.encode(Placed("jam"))]
+    written = shop.append(events)
+    async with shop.running(handlers, batch=500) as listener:
+        await shop.face.do(listener.reached(written))
+    assert handled == ["tea", "after tea", "after after tea", "jam"]
+
+
+@in_shops(FACES, ["sqlite"])
+async def test_a_function_that_a_handler_registers_gets_the_rest_of_the_batch(shop):
+    async def enable(event, db):
+        handlers.on("Used")(shop.face.function(use))
+
+    async def use(event, db):
+        used.append(event.number)
+
+    used = []
+    handlers = shop.face.module.Handlers()
+    handlers.on("Enabled")(shop.face.function(enable))
+    written = shop.append([NewEvent(name) for name in ("Used", "Enabled", "Used", "Used")])
+    async with shop.running(handlers, batch=500) as listener:
+        await shop.face.do(listener.reached(written))
+    assert used == [2, 3]
+
+
+@in_shops(["aio"], ["sqlite"])
+async def test_a_batch_without_functions_needs_no_visit(shop, monkeypatch):
+    monkeypatch.delattr(Callback, "wait")
+    written = shop.append(3)
+    async with shop.running(shop.face.module.Handlers(), batch=500) as listener:
+        await listener.reached(written)
+        assert (listener.status.handled, listener.status.errors) == (3, 0)
+
+
+@pytest.mark.parametrize("name", ["execute", "fetchall"])
+@in_shops(FACES, ["sqlite"])
+async def test_a_patched_method_is_called_on_trio(shop, name, monkeypatch):
+    async def record(db, sql, parameters=()):
+        await trio.lowlevel.checkpoint()
+        recorded.append((sql, parameters))
+
+    async def handle(event, db):
+        await shop.face.do(getattr(db, name)("SELECT ?", [1]))
+
+    recorded = []
+    monkeypatch.setattr(SqliteTransaction, name, record)
+    await shop.handle_all(1, handle)
+    assert recorded == [("SELECT ?", [1])]
 
 
 @in_shops(FACES, ["sqlite"])

@@ -136,6 +136,11 @@ def overrides_decode(types: EventTypes[Any]) -> bool:
     return type(types).decode is not EventTypes.decode
 
 
+def has_upcaster(types: EventTypes[Any], name: str) -> bool:
+    found = types._by_name.get(name)  # noqa: SLF001 - the other half of EventTypes
+    return found is not None and found[1] is not None
+
+
 def _check_name(argument: str, name: object) -> str:
     if not isinstance(name, str) or not name:
         refuse(argument, "a non-empty string", name)

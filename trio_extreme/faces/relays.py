@@ -137,8 +137,11 @@ class RelayedHandlers(Handlers):
     def __repr__(self) -> str:
         return repr(self._handlers)
 
-    def _can_decode_ahead(self) -> bool:
-        return not self._is_plain or self._handlers._can_decode_ahead()  # noqa: SLF001 - the same class
+    def _has_function_for(self, event: Event) -> bool:
+        return not self._is_plain or self._handlers._has_function_for(event)  # noqa: SLF001 - the same class
+
+    def _has_own_decoding(self, event: Event) -> bool:
+        return self._is_plain and self._handlers._has_own_decoding(event)  # noqa: SLF001 - the same class
 
     def _find(self, event: Event) -> tuple[Callable[..., Awaitable[object]], Event]:
         if not self._is_plain:

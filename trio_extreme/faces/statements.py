@@ -7,9 +7,10 @@ from __future__ import annotations
 import socket
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import nullcontext
-from typing import Any, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
-from trio_extreme.checkpoints.sql.session import SqlTransaction
+from trio_extreme.checkpoints.postgres import PostgresTransaction
+from trio_extreme.checkpoints.sqlite import SqliteTransaction
 from trio_extreme.faces.calls import Call
 from trio_extreme.faces.face import Face
 from trio_extreme.faces.home import Home
@@ -17,13 +18,23 @@ from trio_extreme.faces.keeper import Keeper
 
 T = TypeVar("T")
 
+_Transaction: TypeAlias = PostgresTransaction | SqliteTransaction
+
+_ORIGINALS = (
+    PostgresTransaction.execute,
+    PostgresTransaction.fetchall,
+    SqliteTransaction.execute,
+    SqliteTransaction.fetchall,
+)
+"""A method that a program has patched, as to record statements, has to be called, and expects to run on Trio."""
+
 
 class Transacting(Face):
     """Stands for an `SqlTransaction`. Create it in the task or thread that calls the handler."""
 
-    _bound: tuple[Home, SqlTransaction]
+    _bound: tuple[Home, _Transaction]
 
-    def __init__(self, keeper: Keeper, home: Home, target: SqlTransaction) -> None:
+    def __init__(self, keeper: Keeper, home: Home, target: _Transaction) -> None:
         self._keeper = keeper
         self._bound = home, target
         self._handler = self._call.caller.current()
@@ -32,10 +43,16 @@ class Transacting(Face):
         self._bind()[1].defer(sql, parameters)
 
     async def _own_execute(self, sql: str, parameters: Any = ()) -> Any:
-        return await self._run(self._bound[1]._counting(sql, parameters))
+        transaction = self._bound[1]
+        if type(transaction).execute not in _ORIGINALS:
+            return await self._call_async("execute", (sql, parameters), {})
+        return await self._run(transaction._counting(sql, parameters))
 
     async def _own_fetchall(self, sql: str, parameters: Any = ()) -> Any:
-        return await self._run(self._bound[1]._fetching(sql, parameters))
+        transaction = self._bound[1]
+        if type(transaction).fetchall not in _ORIGINALS:
+            return await self._call_async("fetchall", (sql, parameters), {})
+        return await self._run(transaction._fetching(sql, parameters))
 
     async def _call_async(self, name: str, args: Sequence[Any], options: Mapping[str, Any]) -> Any:
         # The claim keeps a later statement of the handler from overtaking this call on its way to Trio's thread.

@@ -5,60 +5,50 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from trio_extreme.checkpoints.drivers.callers import find_caller
 from trio_extreme.checkpoints.sql.session import SqlTransaction, send_deferred, session_in
-from trio_extreme.listeners.handlers import STOP, Handlers, InTurn, ignore
-from trio_extreme.listeners.parking import WithoutOwnLinks
+from trio_extreme.listeners.handlers import STOP, Handlers, InTurn
 from trio_extreme.model.events import Event
-
-_Call: TypeAlias = tuple[Event, Callable[..., Awaitable[object]], Event]
-"""An event, its function, and the event as that function gets it."""
 
 
 class InVisits(InTurn):
-    """An `InTurn` for a listener's own `Handlers`. It decodes the events in Trio's thread, before the visit."""
+    """An `InTurn` for a listener's own `handlers`, to which `handle` passes each event.
+
+    A visit ends before an event that needs an upcaster or an overridden `decode`, because these run in Trio's thread.
+    They cannot run before the visit, because they may depend on what earlier handlers have done.
+    """
+
+    def __init__(self, handle: Callable[..., Awaitable[object]], handlers: Handlers) -> None:
+        super().__init__(handle)
+        self._handlers = handlers
 
     async def __call__(self, events: list[Event], *more: Any) -> object:
         (db,) = more
         caller = find_caller()
         if caller is None or len(events) == 1 or not issubclass(type(db), SqlTransaction):
             return await super().__call__(events, db)
-        calls, decoded = self._decode_ahead(events)
-        is_concurrent = session_in(db).is_concurrent
-        while calls:
-            visit = partial(self._call_until_due, calls, db)
-            if await caller.visit_handlers(visit, is_concurrent=is_concurrent) is STOP:
+        left = deque(events)
+        visit = partial(self._call_each_there, left, db)
+        while left:
+            if self._handlers._has_function_for(left[0]) and not self._handlers._has_own_decoding(left[0]):
+                outcome = await caller.visit_handlers(visit, is_concurrent=session_in(db).is_concurrent)
+            else:
+                outcome = await super().__call__([left.popleft()], db)
+            if outcome is STOP:
                 return STOP
+            self.current = None
             if db._deferred.is_due:
-                self.current = None
                 await send_deferred(db)
-        return await super().__call__(events[decoded:], db)
+        return None
 
-    def _decode_ahead(self, events: list[Event]) -> tuple[deque[_Call], int]:
-        """Return the calls for the events before the first that cannot be decoded yet, and the index of that one."""
-        links = self._handle if isinstance(self._handle, WithoutOwnLinks) else None
-        handlers = self._handle if links is None else links.handle
-        calls: deque[_Call] = deque()
-        if not isinstance(handlers, Handlers) or not handlers._can_decode_ahead():
-            return calls, 0
-        for index, event in enumerate(events):
-            if links is not None and links.is_own(event):
-                continue
-            try:
-                function, given = handlers._find(event)
-            except Exception:  # noqa: BLE001 - it is raised again when it is the event's turn
-                return calls, index
-            if function is not ignore:
-                calls.append((event, function, given))
-        return calls, len(events)
-
-    async def _call_until_due(self, calls: deque[_Call], db: SqlTransaction) -> object:
-        """Make calls where the caller is, until none is left or the deferred statements have to be sent."""
+    async def _call_each_there(self, left: deque[Event], db: SqlTransaction) -> object:
+        """Handle events where the caller is, until the next step has to run in Trio's thread."""
         deferred = db._deferred
-        while calls and not deferred.is_due:
-            self.current, function, given = calls.popleft()
-            if await function(given, db) is STOP:
+        has_own_decoding = self._handlers._has_own_decoding
+        while left and not deferred.is_due and not has_own_decoding(left[0]):
+            self.current = left.popleft()
+            if await self._handle(self.current, db) is STOP:
                 return STOP
         return None

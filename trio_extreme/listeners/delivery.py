@@ -13,7 +13,6 @@ from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.drivers.callers import find_caller
 from trio_extreme.checkpoints.transactional import TransactionAborted
 from trio_extreme.errors import CheckpointError
-from trio_extreme.listeners.batch_visits import InVisits
 from trio_extreme.listeners.error_handling import Append, GuardedHandler
 from trio_extreme.listeners.handler_errors import HandlerErrors
 from trio_extreme.listeners.handlers import STOP, InTurn, UnusableHandler
@@ -234,11 +233,11 @@ class SharedTransactionDelivery(BatchDelivery):
         self,
         handler: CheckpointedHandler,
         size: int,
-        handle_one: Callable[..., Awaitable[object]],
+        make_in_turn: Callable[[], InTurn],
         transact: Callable[[InTurn, list[Event]], Awaitable[object]],
     ) -> None:
         super().__init__(handler, size)
-        self._handle_one = handle_one
+        self._make_in_turn = make_in_turn
         self._transact = transact
 
     async def _handle(self, batch: list[Event]) -> bool:
@@ -258,7 +257,7 @@ class SharedTransactionDelivery(BatchDelivery):
         return not parts
 
     async def _try_together(self, batch: list[Event]) -> _BatchFailure | None:
-        in_turn = InVisits(self._handle_one)
+        in_turn = self._make_in_turn()
         is_handled = await self.handler.try_once(partial(self._transact, in_turn), batch)
         return None if is_handled else _BatchFailure(in_turn.current)
 

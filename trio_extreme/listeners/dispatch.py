@@ -24,7 +24,7 @@ from trio_extreme.listeners.handler_errors import HandlerErrors
 from trio_extreme.listeners.handlers import Handlers
 from trio_extreme.listeners.on_error import Park, last_resort, max_retries
 from trio_extreme.listeners.options import ListenerOptions
-from trio_extreme.listeners.parking import WithoutOwnLinks
+from trio_extreme.listeners.parking import without_own_links
 from trio_extreme.listeners.progress import Progress
 from trio_extreme.listeners.run import CheckpointedRun
 from trio_extreme.listeners.transactions import TransactionalProgress
@@ -51,8 +51,9 @@ class Dispatcher:
         splits_batches = options.batch is not None and isinstance(options.handle, Handlers)
         handle = options.handle
         if options.source.stream == ALL and isinstance(last_resort(options.on_error), Park):
-            handle = WithoutOwnLinks(handle, options.name)
-        outer = InVisits(handle) if splits_batches and is_transactional else handle
+            handle = without_own_links(handle, options.name)
+        make_in_turn = partial(InVisits, handle, cast("Handlers", options.handle))
+        outer = make_in_turn() if splits_batches and is_transactional else handle
 
         errors = HandlerErrors(run.waits.who, options.handle)
         self._progress = run.progress
@@ -87,7 +88,7 @@ class Dispatcher:
         elif not splits_batches:
             self.delivery = BatchDelivery(self.handler, options.batch)
         elif is_transactional:
-            self.delivery = SharedTransactionDelivery(self.handler, options.batch, handle, self._transact)
+            self.delivery = SharedTransactionDelivery(self.handler, options.batch, make_in_turn, self._transact)
         else:
             self.delivery = SharedCheckpointDelivery(self.handler, options.batch)
 

@@ -10,7 +10,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 import trio
 
-from trio_extreme.aggregates.event_types import EventTypes, overrides_decode
+from trio_extreme.aggregates.event_types import EventTypes, has_upcaster, overrides_decode
 from trio_extreme.checkpoints.drivers.framework import FrameworkTransaction
 from trio_extreme.checkpoints.sql.session import SqlTransaction, send_deferred
 from trio_extreme.errors import InvalidArgument, UnknownEventType, refuse
@@ -109,9 +109,12 @@ class Handlers:
         check_awaitable(result, handler, "handler")
         return result
 
-    def _can_decode_ahead(self) -> bool:
-        """Return False if an overridden `decode` may depend on what the handlers of earlier events have done."""
-        return self._decoder is None
+    def _has_function_for(self, event: Event) -> bool:
+        return event.type in self._by_type or self._otherwise[0] is not ignore
+
+    def _has_own_decoding(self, event: Event) -> bool:
+        """Return whether an upcaster or an overridden `decode` may be called for an event."""
+        return self._decoder is not None or (self._types is not None and has_upcaster(self._types, event.type))
 
     def _find(self, event: Event) -> tuple[Callable[..., Awaitable[object]], Event]:
         """Return the function for an event, and the event as that function gets it."""

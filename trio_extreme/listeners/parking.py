@@ -38,21 +38,16 @@ def may_come_from_parking(event: Event) -> bool:
     return event.type == LINK_TYPE and (event.stream.startswith("$") or _parked_by(event) is not None)
 
 
-class WithoutOwnLinks:
-    """A handler, for events or lists of them, that leaves out the links that this listener has parked."""
+def without_own_links(handle: Callable[..., Awaitable[object]], listener: str) -> Callable[..., Awaitable[object]]:
+    """Return a handler, for events or lists of them, that leaves out the links that this listener has parked."""
 
-    def __init__(self, handle: Callable[..., Awaitable[object]], listener: str) -> None:
-        self.handle = handle
-        self._listener = listener
-
-    def is_own(self, event: Event) -> bool:
-        return is_parked_by(event, self._listener)
-
-    async def __call__(self, given: Any, *db: object) -> object:
+    async def handle_others(given: Any, *db: object) -> object:
         if isinstance(given, list):
-            others = [event for event in given if not is_parked_by(event, self._listener)]
-            return await call_handler(self.handle, others, *db) if others else None
-        return None if is_parked_by(given, self._listener) else await call_handler(self.handle, given, *db)
+            others = [event for event in given if not is_parked_by(event, listener)]
+            return await call_handler(handle, others, *db) if others else None
+        return None if is_parked_by(given, listener) else await call_handler(handle, given, *db)
+
+    return handle_others
 
 
 def _parked_by(link: RecordedEvent) -> object:

@@ -66,6 +66,9 @@ class TracedHandlers(Handlers):
     def otherwise(self, handler: F) -> F:
         return self._handlers.otherwise(handler)
 
+    def _has_function_for(self, event: Event) -> bool:  # noqa: ARG002 - each event gets a span
+        return True
+
     def _find(self, event: Event) -> tuple[Callable[..., Awaitable[object]], Event]:
         return self._traced, event
 
