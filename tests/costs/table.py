@@ -7,6 +7,7 @@ import trio
 import trio.testing
 
 from tests.costs import listeners, reads
+from tests.simulation.determinism import scheduled_by
 
 ROWS = reads.ROWS | listeners.ROWS
 RECORD = Path(__file__).with_name("released.json")
@@ -20,7 +21,9 @@ def measure(name):
         with trio.fail_after(LONGEST):
             return await ROWS[name]()
 
-    return trio.run(run, clock=trio.testing.MockClock(autojump_threshold=0))
+    # On a slow link, the order of 200 tasks alone changes the time of a row by up to a quarter.
+    with scheduled_by(0):
+        return trio.run(run, clock=trio.testing.MockClock(autojump_threshold=0))
 
 
 def recorded():
