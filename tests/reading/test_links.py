@@ -6,7 +6,7 @@ from math import inf
 import pytest
 import trio
 
-from tests.costs.link import open_shared_link
+from tests.costs.link import PACKET, open_shared_link
 from tests.support.helpers import assert_nothing_left
 from trio_extreme import Filter, NewEvent, OperationTimedOut, Settings, open_connection
 from trio_extreme.embedded import open_node
@@ -78,6 +78,8 @@ async def test_twelve_filtered_subscriptions_catch_up_in_the_time_of_one(node, c
 async def test_short_reads_are_charged_for_the_events_that_exist(node, conn, backwards):
     await fill(conn, "account", 80, 100)
     async with over_link(node) as (linked, _):
+        # The connection needs several responses before it expects small events.
+        await round_trips(10, lambda: read(linked, "account"))
         one, many = [await round_trips(n, lambda: read(linked, "account", backwards=backwards)) for n in (1, 300)]
     assert (one, many) == (3, 3)
 
@@ -112,6 +114,16 @@ async def test_a_link_that_has_become_fast_is_used_fully(node, conn, pause):
 
 
 # --- a slow link
+
+
+@pytest.mark.parametrize("small_reads", [1, 3])
+async def test_a_burst_of_large_reads_after_small_ones_keeps_the_connection(node, conn, small_reads):
+    await fill(conn, "account", 1, 0)
+    await fill(conn, "scans", 8, 20_000)
+    async with over_link(node, 2e6) as (linked, _):
+        await round_trips(small_reads, lambda: read(linked, "account"))
+        await round_trips(100, lambda: read(linked, "scans"))
+        assert linked.statistics().reconnects == 0
 
 
 @pytest.mark.slow

@@ -128,7 +128,16 @@ async def test_the_probe_for_filters_costs_nothing():
     assert budget.admit(SimpleNamespace(operation=CheckFilterSupport()))
 
 
-@pytest.mark.parametrize(("sizes", "count"), [([0], 640), ([16 * KIB], 40), ([16 * KIB, 0], 80), ([0, 16 * KIB], 40)])
+@pytest.mark.parametrize(
+    ("sizes", "count"),
+    [
+        ([0], 16),
+        ([0] * 20, 640),
+        ([160 * KIB], 5),
+        ([0] * 20 + [16 * KIB], 40),
+        ([0] * 20 + [16 * KIB, 0], 80),
+    ],
+)
 async def test_the_guess_for_first_pages_rises_at_once_and_falls_slowly(sizes, count):
     budget = Budget()
     for size in sizes:

@@ -64,7 +64,7 @@ class PageBudget:
         self._send = send
         self._probe = probe
         self._shares = self._small, self._reads, self._subscriptions = _Share(), _Share(), _Share()
-        self._guess: float | None = None
+        self._guess: float = _FIRST_GUESS
         self._charges: dict[bytes, _Charge] = {}
         # Pages whose readers have gone. A server may never respond, so a later probe's response ends them too.
         self._abandoned: set[bytes] = set()
@@ -100,7 +100,7 @@ class PageBudget:
             if page.count <= FIRST_PAGE and not page.event_size:
                 # It rises at once and falls slowly, because only a guess that is too low does harm.
                 found = size / page.count
-                self._guess = max(_LEAST_GUESS, found, ((self._guess or found) + found) / 2)
+                self._guess = max(_LEAST_GUESS, found, (self._guess + found) / 2)
             self._release(correlation)
 
     def note_arriving(self, correlation: bytes, until: float) -> None:
@@ -126,7 +126,7 @@ class PageBudget:
             self._probe_abandoned()
 
     def _estimate(self, page: Any, count: int) -> int:
-        event = page.event_size or self._guess or _FIRST_GUESS
+        event = page.event_size or self._guess
         size = event * (count * page.matching_part if count < page.events_left else page.events_left)
         most = event if event > PAGE_BYTES else PAGE_BYTES  # noqa: FURB136 - `max` would be a call for each page
         return int(size if size < most else most)  # noqa: FURB136 - as above
