@@ -126,6 +126,14 @@ async def test_a_burst_of_large_reads_after_small_ones_keeps_the_connection(node
         assert linked.statistics().reconnects == 0
 
 
+async def test_a_burst_of_reads_whose_last_events_are_large_keeps_the_connection(node, conn):
+    await fill(conn, "scans", 8, 1500)
+    await fill(conn, "scans", 2, 50_000)
+    async with over_link(node, 2e6) as (linked, _):
+        await round_trips(150, lambda: read(linked, "scans"))
+        assert linked.statistics().reconnects == 0
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("rate", [250_000, 1_250_000])
 async def test_a_read_goes_before_forty_subscriptions(node, conn, rate):

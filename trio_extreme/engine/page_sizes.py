@@ -14,6 +14,9 @@ GROWTH = 8
 MAX_FILTERED = 8
 """How many times `PAGE_BYTES` a filtered page may have if all the examined events match."""
 
+_TAIL_BYTES = 48 * 1024
+"""The room for the last few events of a stream. It lets about a hundred such pages be under way on a connection."""
+
 
 class PageSizer:
     """Chooses the number of events of the next page from their mean size, so that pages have about `PAGE_BYTES`."""
@@ -39,6 +42,16 @@ class PageSizer:
         else:
             # An empty page says nothing about sizes, only that pages arrive again.
             self.count = max(self.count, min(self._limit, fitting, FIRST_PAGE))
+
+    def pad_tail(self, left: int) -> float:
+        """Return how many events of the mean size to expect if the stream has only this many left.
+
+        The mean says little about a few events, because one large event outweighs them. So they count as a full second
+        page, up to `_TAIL_BYTES`.
+        """
+        if not self.mean_sent:
+            return left
+        return max(left, min(FIRST_PAGE * GROWTH, _TAIL_BYTES / self.mean_sent))
 
     def shrink(self, asked: int) -> bool:
         """Ask for a quarter of the events after a page that did not arrive. False if that page had only one."""

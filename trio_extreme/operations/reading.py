@@ -128,7 +128,7 @@ class ReadPage(Operation[T]):
     event_size = 0.0
     #: The part of the examined events that is expected to match the server's filter.
     matching_part = 1.0
-    #: The number of events up to the end of its stream, if the previous page has told.
+    #: How many events of `event_size` to expect, if the previous page has told that the stream ends within this one.
     events_left: float = inf
 
 

@@ -129,8 +129,8 @@ class Pager:
         operation.event_size = self._sizer.mean_sent
         if self._last_number is not None:
             left = operation.start + 1 if operation.backwards else self._last_number + 1 - operation.start
-            if left > 0:
-                operation.events_left = left
+            if 0 < left <= operation.count:
+                operation.events_left = self._sizer.pad_tail(left)
 
     def _next_operation(self, start: int | Position, limit: int) -> ReadPage[Any]:
         self._trio = self._trio or trio.lowlevel.current_trio_token()
