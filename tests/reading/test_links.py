@@ -113,6 +113,49 @@ async def test_a_link_that_has_become_fast_is_used_fully(node, conn, pause):
             assert await round_trips(1, lambda: read(linked, "scans")) < 16
 
 
+class LatePacket(trio.abc.Stream):
+    """Delays the second packet of the first response that needs two."""
+
+    def __init__(self, inner):
+        self._inner = inner
+        self._rest = None
+
+    async def receive_some(self, max_bytes=None):
+        if self._rest:
+            await trio.sleep(0.25)
+            data = self._rest
+            self._rest = b""
+            return data
+        data = await self._inner.receive_some(max_bytes)
+        if self._rest is None and len(data) > PACKET:
+            self._rest = data[PACKET:]
+            return data[:PACKET]
+        return data
+
+    async def send_all(self, data):
+        await self._inner.send_all(data)
+
+    async def wait_send_all_might_not_block(self):
+        await self._inner.wait_send_all_might_not_block()
+
+    async def aclose(self):
+        await self._inner.aclose()
+
+
+@pytest.mark.parametrize("pause", [0, 2])
+async def test_one_late_packet_does_not_make_a_link_slow(node, conn, pause):
+    async def connect(host, port):
+        return LatePacket(await node.connect(host, port))
+
+    await fill(conn, "scans", 2000, 1000)
+    await fill(conn, "account", 1, PACKET + 500)
+    node.faults.delay(ROUND_TRIP)
+    async with open_connection(node.settings, connect=connect) as linked:
+        await read(linked, "account")
+        await trio.sleep(pause)
+        assert await round_trips(1, lambda: read(linked, "scans")) < 12
+
+
 # --- a slow link
 
 

@@ -2,6 +2,9 @@
 
 The time of a whole request says little, because it includes the round trip and the server's work. But once a frame has
 begun to arrive, the server has all of it, and the rest takes as long as the link needs. So only that time is measured.
+
+One late packet can make a measurement far too low, and the small pages that follow are not measured. But a link is at
+least as fast as it delivers those pages, which corrects the measurement.
 """
 
 from __future__ import annotations
@@ -24,10 +27,12 @@ class LinkSpeed:
     def __init__(self) -> None:
         #: Bytes per second. It is infinite unless a recent measurement says otherwise.
         self.rate = inf
-        #: The time after which `forget` is due.
-        self.expires = inf
+        self._expires = inf
         self._bytes = 0
         self._seconds = 0.0
+        # The bytes that were not measured, and the time from which they are counted.
+        self._delivered = 0
+        self._delivered_since = 0.0
 
     def note_transfer(self, size: int, seconds: float, now: float) -> bool:
         """Note that this many more bytes of a frame have taken this long. Return whether there is a new `rate`."""
@@ -37,11 +42,20 @@ class LinkSpeed:
         if self._seconds < _SAMPLE_SECONDS and self._bytes < _SAMPLE_BYTES and self._bytes < self.rate:
             return False
         self.rate = self._bytes / self._seconds if self._seconds else inf
-        self.expires = now + _LIFETIME
+        self._expires = now + _LIFETIME
         self._bytes = 0
         self._seconds = 0.0
+        self._delivered = 0
+        self._delivered_since = now
         return True
 
-    def forget(self) -> None:
-        self.rate = inf
-        self.expires = inf
+    def note_delivery(self, size: int, now: float) -> None:
+        """Note bytes that have brought no new measurement. They can only raise `rate`, and end it once it is old."""
+        self._delivered += size
+        seconds = now - self._delivered_since
+        if now > self._expires:
+            self.rate = inf
+        elif self._delivered >= self.rate and seconds:
+            self.rate = max(self.rate, self._delivered / seconds)
+            self._delivered = 0
+            self._delivered_since = now

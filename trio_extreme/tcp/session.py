@@ -10,6 +10,7 @@ import logging
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from functools import partial
 from itertools import count, islice
+from math import inf
 from typing import Any
 
 import trio
@@ -226,8 +227,8 @@ class TcpSession(Session):
         now = trio.current_time()
         if self._buffer.buffered and self._link.note_transfer(size, now - self._last_chunk_at, now):
             self._pages.note_arriving(self._buffer.unfinished_correlation, now + self.settings.attempt_timeout)
-        elif now > self._link.expires:
-            self._link.forget()
+        elif self._link.rate < inf:
+            self._link.note_delivery(size, now)
         self._last_chunk_at = now
         batches = self._buffer.feed_batches(chunk)
         # Any byte is a sign of life, but not for ever. If a length arrives damaged, everything that follows is taken
