@@ -1,6 +1,8 @@
 """Certificate files that change, and certificates that only Python's strict checks reject."""
 
+import os
 import ssl
+import sys
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -105,6 +107,69 @@ async def test_a_renewed_client_certificate_replaces_only_that_of_its_file(tmp_p
     await ping(settings, open_signed_by(OLD, clients=OLD))
     renewed.private_key_and_cert_chain_pem.write_to_path(path)
     await ping(settings, open_signed_by(OLD, clients=NEW if added == "ca" else OLD))
+
+
+@pytest.mark.parametrize("added", ["ciphers", "ca", "certificate", "the same file"])
+async def test_a_removed_ca_is_not_trusted_whatever_the_program_has_added(settings, added):
+    if added == "ciphers":
+        settings.tls.set_ciphers("ECDHE+AESGCM")
+    elif added == "ca":
+        with trustme.CA().cert_pem.tempfile() as path:
+            settings.tls.load_verify_locations(path)
+    elif added == "certificate":
+        OLD.issue_cert("billing").configure_cert(settings.tls)
+    else:
+        settings.tls.load_verify_locations("ca.pem")
+    NEW.cert_pem.write_to_path("ca.pem")
+    await ping(settings, open_signed_by(NEW))
+    with pytest.raises(CertificateRefused):
+        await ping(settings, open_signed_by(OLD))
+
+
+@pytest.mark.parametrize("own", [False, True])
+async def test_a_client_certificate_can_be_renewed_with_another_type_of_key(tmp_path, autojump_clock, own):
+    path = tmp_path / "user.pem"
+    OLD.issue_cert("billing").private_key_and_cert_chain_pem.write_to_path(path)
+    settings = Settings.from_url(f"esdb://127.0.0.1:2113?tlsVerifyCert=false&userCertFile={path}", first_attempts=1)
+    settings.tls.set_ciphers("ECDHE+AESGCM")
+    renewed = NEW.issue_cert("billing", key_type=trustme.KeyType.ECDSA if own else trustme.KeyType.RSA)
+    if own:
+        OLD.issue_cert("own", key_type=trustme.KeyType.RSA).configure_cert(settings.tls)
+    renewed.private_key_and_cert_chain_pem.write_to_path(path)
+    await ping(settings, open_signed_by(OLD, clients=OLD if own else NEW))
+
+
+async def test_an_option_that_is_set_after_a_renewal_is_used(settings):
+    NEW.cert_pem.write_to_path("ca.pem")
+    await ping(settings, open_signed_by(NEW))
+    settings.tls.check_hostname = False
+    settings.tls.verify_mode = ssl.CERT_NONE
+    await ping(settings, open_signed_by(OLD))
+
+
+async def test_a_renewal_neither_asks_for_a_password_again_nor_copies_a_key_that_exists(settings, monkeypatch):
+    own = OLD.issue_cert("billing")
+    key = serialization.load_pem_private_key(own.private_key_pem.bytes(), None)
+    encryption = serialization.BestAvailableEncryption(b"secret")
+    pem = key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption)
+    trustme.Blob(pem).write_to_path("own.key")
+    own.cert_chain_pems[0].write_to_path("own.pem")
+    settings.tls.load_cert_chain("own.pem", "own.key", ["secret"].pop)
+    monkeypatch.delattr("trio_extreme.model.certificate_files.TemporaryDirectory")
+    NEW.cert_pem.write_to_path("ca.pem")
+    await ping(settings, open_signed_by(NEW, clients=OLD))
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it needs a path for a pipe")
+async def test_a_renewal_is_logged_and_not_used_if_the_program_has_loaded_a_pipe(settings, caplog):
+    reading, writing = os.pipe()
+    os.write(writing, trustme.CA().cert_pem.bytes())
+    os.close(writing)
+    settings.tls.load_verify_locations(f"/dev/fd/{reading}")
+    os.close(reading)
+    NEW.cert_pem.write_to_path("ca.pem")
+    await ping(settings, open_signed_by(OLD))
+    assert "cannot be read a second time" in caplog.text
 
 
 def make_plain_ca():
