@@ -1,6 +1,7 @@
 """Just after an append has recreated a soft-deleted stream, servers say that it is missing, and may skip pushes."""
 
 from functools import partial
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -15,7 +16,10 @@ from tests.support.listening import Seen, listen, running
 from trio_extreme import (
     ANY,
     NO_STREAM,
+    AccessDenied,
     CaughtUp,
+    CheckpointBeyondEnd,
+    HistoryIncomplete,
     InvalidArgument,
     SqliteCheckpoints,
     StreamMetadata,
@@ -24,7 +28,9 @@ from trio_extreme import (
     open_connection,
     open_copier,
 )
+from trio_extreme.client.probing import ask_last_number
 from trio_extreme.embedded import open_node
+from trio_extreme.operations.reading import RECREATION_TIMEOUT
 from trio_extreme.reading.catch_up import GAP_TIMEOUT
 
 STREAM = "account-a"
@@ -88,6 +94,57 @@ async def test_pushed_events_arrive_if_the_stream_is_deleted_again(node, conn):
             assert [(await anext(events)).number for _ in range(2)] == [3, 4]
 
 
+async def test_a_pushed_event_does_not_wait_for_events_that_were_deleted_before_the_subscription(node, conn, caplog):
+    if node.settings.grpc:
+        pytest.skip("over gRPC, the confirmation does not name the last event")
+    async with conn.subscribe(STREAM) as events:
+        assert await take_items(events, 2) == [StreamMissing(STREAM), CaughtUp()]
+        await conn.append(STREAM, new_events(2))
+        await conn.delete_stream(STREAM, expected=ANY)
+        with trio.fail_after(2 * RECREATION_TIMEOUT):
+            assert await take_items(events, 2) == [1, 2]
+        await conn.append(STREAM, new_events(1))
+        assert await take_items(events, 1) == [3]
+    assert caplog.text == ""
+
+
+@pytest.mark.parametrize("recreation", ["append", "metadata"])
+async def test_pushed_events_arrive_if_the_stream_is_deleted_and_recreated_again(node, conn, recreation):
+    async def recreate():
+        await trio.sleep(1)
+        if recreation == "metadata":
+            await conn.set_metadata(STREAM, StreamMetadata())
+            await trio.sleep(1)
+        await conn.append(STREAM, new_events(1))
+
+    async with conn.subscribe(STREAM) as events, trio.open_nursery() as nursery:
+        assert await take_items(events, 2) == [StreamMissing(STREAM), CaughtUp()]
+        await trio.sleep(1)
+        with node.faults.delay_recreation(skipped=range(1)):
+            await conn.append(STREAM, new_events(3))
+            await conn.delete_stream(STREAM, expected=ANY)
+        nursery.start_soon(recreate)
+        with trio.fail_after(GAP_TIMEOUT + 1):
+            assert await take(events, 3) == [2, 3, 4]
+
+
+async def test_subscriptions_that_wait_for_a_recreation_do_not_delay_others(node, conn):
+    async def follow():
+        async with limited.subscribe(STREAM, after=0 if node.settings.grpc else None) as events:
+            await anext(events)
+
+    await conn.append("live", new_events(1))
+    settings = node.settings.replace(max_in_flight=20)
+    async with open_connection(settings, connect=node.connect) as limited, trio.open_nursery() as nursery:
+        for _ in range(100):
+            nursery.start_soon(follow)
+        await trio.sleep(0.01)
+        with trio.fail_after(0.001):
+            async with limited.subscribe("live") as events:
+                assert await take(events, 1) == [0]
+        nursery.cancel_scope.cancel()
+
+
 async def test_a_hundred_subscriptions_that_resume_at_that_moment_lose_nothing(node, conn):
     async def follow():
         async with conn.subscribe(STREAM, after=0) as events:
@@ -99,6 +156,16 @@ async def test_a_hundred_subscriptions_that_resume_at_that_moment_lose_nothing(n
         for _ in range(100):
             nursery.start_soon(follow)
             await trio.sleep(0.0005)
+
+
+@pytest.mark.parametrize(("seconds", "skipped"), [(0.2, False), (0.5, True)])
+async def test_events_that_were_hidden_for_longer_than_usual_come_before_a_pushed_event(node, conn, seconds, skipped):
+    node.faults.delay_recreation(seconds, skipped=range(3, 4) if skipped else range(0))
+    await conn.append(STREAM, new_events(3))
+    async with conn.subscribe(STREAM) as events:
+        assert await take_items(events, 2) == [StreamMissing(STREAM), CaughtUp()]
+        await conn.append(STREAM, new_events(2))
+        assert await take(events, 5) == [1, 2, 3, 4, 5]
 
 
 async def test_a_checkpoint_in_the_new_events_is_not_ahead(node, conn):

@@ -105,6 +105,8 @@ class CatchUpSubscription(SingleSubscription[E]):
         self._at_end = False
         # How long pages have ended too early since we subscribed.
         self._waited = 0.0
+        # The delay before the next page, which the current step waits for once it has released its slot.
+        self._read_delay = 0.0
         # After the server has ended the subscription, the delay before the next one.
         self._backoff = engine.backoff()
         self._pause = 0.0
@@ -197,6 +199,9 @@ class CatchUpSubscription(SingleSubscription[E]):
             if self._error is not None:
                 # The block may have been left just when the answer came.
                 self._reset()
+        if delay := self._read_delay:
+            self._read_delay = 0.0
+            await trio.sleep(delay)
 
     # --- reading pages
 
@@ -206,12 +211,7 @@ class CatchUpSubscription(SingleSubscription[E]):
         except StreamNotFound as error:
             self._report_reconnect()
             await self._check_end(error)
-            is_expected = self._mailbox is not None and not self._position.reached
-            # Pushed events prove that the stream has existed a moment ago, which is worth the longer wait.
-            if is_expected and self._waited < (GAP_TIMEOUT if self._position.held_back else RECREATION_TIMEOUT):
-                await self._pause_before_reading_again()
-            else:
-                self._accept_missing()
+            self._handle_missing()
             return
         self._report_reconnect()
         await self._check_end(page)
@@ -228,14 +228,30 @@ class CatchUpSubscription(SingleSubscription[E]):
                 self._stop_waiting_for_pages()
                 self._go_live()
             else:
-                await self._pause_before_reading_again()
+                self._read_again_later()
 
-    async def _pause_before_reading_again(self) -> None:
-        delay = min(_LONGEST_DELAY, max(_FIRST_DELAY, self._waited))
-        self._waited += delay
-        await trio.sleep(delay)
+    def _handle_missing(self) -> None:
+        """The stream reads as missing. Read again if it may have just been recreated."""
+        if self._waited >= RECREATION_TIMEOUT and (events := self._position.take_unbroken()):
+            self._queue.append(events)
+            if self._position.reached:
+                self._at_end = True
+                self._go_live()
+                return
+        is_expected = self._mailbox is not None and not self._position.reached
+        # Events that the server has failed to push have existed a moment ago, which is worth the longer wait.
+        if is_expected and self._waited < (GAP_TIMEOUT if self._position.held_back else RECREATION_TIMEOUT):
+            self._read_again_later()
+        else:
+            self._accept_missing()
+
+    def _read_again_later(self) -> None:
+        self._read_delay = min(_LONGEST_DELAY, max(_FIRST_DELAY, self._waited))
+        self._waited += self._read_delay
 
     def _accept(self, page: Any) -> None:
+        if self._position.held_back and (hidden := self._position.take_hidden(page)):
+            self._queue.append(hidden)
         events = self._position.take_page(page)
         if events:
             self._missing_reported = False
@@ -306,7 +322,7 @@ class CatchUpSubscription(SingleSubscription[E]):
         self._at_end = False
         if self._missing_reported and self._engine.transport.resumes and self._position.next:
             # The stream has existed. If it is being recreated, the server has just missed its new events too.
-            await trio.sleep(RECREATION_TIMEOUT)
+            self._read_delay = RECREATION_TIMEOUT
         elif self._position.reached and self._end_checked:
             # In a new session, a page has to show first that we are not beyond the server's end.
             self._go_live()

@@ -54,6 +54,17 @@ class CatchUpPosition(ABC, Generic[E, P]):
         self.held_back = [*self.held_back, *messages]
         self._aim_at(messages[-1])
 
+    def take_hidden(self, page: P) -> Sequence[E]:  # noqa: ARG002 - only streams hide events
+        """Return the held-back events that a page has passed over. Call this before `take_page`."""
+        return ()
+
+    def take_unbroken(self) -> Sequence[E]:
+        """Move past the held-back events that follow the confirmation without a gap, and return them.
+
+        Call this if the stream stays missing, so that the events up to the confirmation are deleted.
+        """
+        return ()
+
     @abstractmethod
     def _aim_at(self, message: Positioned) -> None:
         """Make this event the target."""
@@ -107,6 +118,8 @@ class StreamCatchUpPosition(CatchUpPosition[Event, StreamPage]):
         self._stream = stream
         self._target = -1
         self._last_known = -1
+        # The number after which the server has promised to push all events.
+        self._confirmed = -1
 
     def take_page(self, page: StreamPage) -> Sequence[Event]:
         """Return all events: a page never repeats one."""
@@ -140,12 +153,28 @@ class StreamCatchUpPosition(CatchUpPosition[Event, StreamPage]):
                 new.append(message)
         return Pushed(Events(PushedEvent, new))
 
+    def take_hidden(self, page: StreamPage) -> Sequence[Event]:
+        first = page.events[0].checkpoint if page.events else page.next
+        hidden = [message for message in self.held_back if self.next <= _number(message) < first]
+        if hidden:
+            self._last_taken = _number(hidden[-1])
+        return Events(PushedEvent, hidden)
+
+    def take_unbroken(self) -> Sequence[Event]:
+        messages = self.held_back
+        if not messages or _number(messages[0]) != self._confirmed + 1:
+            return ()
+        self.next = max(self.next, self._confirmed + 1)
+        self.held_back = ()
+        return self.take_pushed(messages).events
+
     def _aim_at(self, message: Positioned) -> None:
         self._target = _number(message)
 
     def set_target(self, confirmation: Confirmation) -> None:
         assert confirmation.last_number is not None
         self._target = self._last_known = _checked(confirmation.last_number)
+        self._confirmed = self._target
         self.held_back = ()
 
     @property
