@@ -175,6 +175,25 @@ async def test_a_checkpoint_in_the_new_events_is_not_ahead(node, conn):
         assert await take(events, 2) == [2, 3]
 
 
+async def test_a_checkpoint_is_not_ahead_if_the_stream_is_deleted_again_during_the_check(node, conn):
+    async def delete():
+        await trio.sleep(0.02)
+        await conn.delete_stream(STREAM, expected=ANY)
+
+    node.faults.delay_recreation()
+    await conn.append(STREAM, new_events(3))
+    async with trio.open_nursery() as nursery, conn.subscribe(STREAM, after=3, on_ahead="raise") as events:
+        nursery.start_soon(delete)
+        assert await take_items(events, 2) == [StreamMissing(STREAM), CaughtUp()]
+
+
+async def test_a_checkpoint_is_ahead_of_a_truncated_stream_that_never_had_events(conn):
+    await conn.set_metadata("new", StreamMetadata(truncate_before=5))
+    with pytest.raises(CheckpointBeyondEnd), trio.fail_after(1):
+        async with conn.subscribe("new", after=10, on_ahead="raise") as events:
+            await anext(events)
+
+
 async def test_a_subscription_from_the_start_gets_them_with_the_next_event_at_the_latest(node, conn):
     """Over gRPC, the stream looks like one that has never existed, which must not cost another read."""
     node.faults.delay_recreation()

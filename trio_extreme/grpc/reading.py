@@ -26,6 +26,7 @@ from trio_extreme.operations.base import server_error
 from trio_extreme.operations.metadata import ReadMetadata
 from trio_extreme.operations.reading import (
     LAST,
+    RECREATION_TIMEOUT,
     LogPage,
     ProbeStream,
     ReadAll,
@@ -90,14 +91,25 @@ async def search_stream(exchange: Exchange, search: SearchStream) -> StreamPage:
 async def probe_stream(exchange: Exchange, probe: ProbeStream) -> StreamPage:
     with suppress(StreamNotFound):
         return await read_stream_page(exchange, probe)
+    truncate_before = await _read_truncate_before(exchange, probe)
+    if truncate_before and truncate_before != MAX_NUMBER:
+        # Either the stream has never had events, or an append has just recreated it. Only another read can tell.
+        await trio.sleep(RECREATION_TIMEOUT)
+        with suppress(StreamNotFound):
+            return await read_stream_page(exchange, probe)
+        # A new value means that the stream was deleted again in the meantime.
+        if await _read_truncate_before(exchange, probe) != truncate_before:
+            raise StreamNotFound(probe.stream)
+    raise StreamNotFound(probe.stream, None if truncate_before == MAX_NUMBER else NO_STREAM.value)
+
+
+async def _read_truncate_before(exchange: Exchange, probe: ProbeStream) -> int | None:
     # A soft delete shows in the metadata. Without the right to read that, a warning too many is the smaller harm.
     with suppress(AccessDenied):
         if not is_metastream(probe.stream):
             metadata = await read_one(exchange, ReadMetadata(probe.stream, require_master=probe.require_master))
-            # With a lower number, an append has recreated the stream since it was read.
-            if metadata.truncate_before:
-                raise StreamNotFound(probe.stream)
-    raise StreamNotFound(probe.stream, NO_STREAM.value)
+            return metadata.truncate_before
+    return None
 
 
 async def find_last_number(exchange: Exchange, stream: str) -> int:
