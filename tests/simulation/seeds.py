@@ -31,7 +31,7 @@ FOUND_BY = {
     "acked_by_the_targets_id": 11,
     "acked_with_the_groups_name": 0,
     "acks_lost_on_leaving": 87,
-    "acked_over_the_next_session": 27,
+    "acked_over_the_next_session": 202,
     "limiter_leaks_with_each_reconnect": 0,
     "join_cancelled_before_its_answer": 0,
     "late_confirmation_ignored": 4,
@@ -72,7 +72,7 @@ FOUND_BY = {
     "committed_after_an_error": 0,
     "committed_in_doubt": 23,
     "any_commit_sent_again": 8,
-    "written_to_a_transaction_twice": 25,
+    "written_to_a_transaction_twice": 37,
     "sent_for_the_cancelled": 0,
     "doubt_forgotten": 0,
 }
