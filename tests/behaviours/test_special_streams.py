@@ -87,6 +87,8 @@ async def test_an_event_with_the_type_of_a_tombstone_is_delivered(conn, node):
     """Any event can have this type. Over gRPC, servers then end the subscription as if the stream were deleted."""
     async with conn.subscribe(unique("people")) as events, conn.subscribe_live(unique("people")) as live:
         await take_until_caught_up(events)
+        # The server may still be reading the stream, and only pushed events end a subscription.
+        await trio.sleep(0.1)
         for number in range(1 if node.settings.grpc else 3):
             await conn.append(unique("people"), NewEvent("$streamDeleted"))
             assert await take(events, 1) == await take(live, 1) == [number]
