@@ -8,7 +8,7 @@ import trio
 from tests.sessions.steps import always_both_protocols
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
-from trio_extreme import ALL, Filter, ListenerState, NewEvent, Retry
+from trio_extreme import ALL, Filter, ListenerState, MemoryCheckpoints, NewEvent, Retry, run_listeners
 
 
 def first_takes(seconds, others=0):
@@ -250,3 +250,30 @@ async def test_a_backlog_that_is_not_the_oldest_holds_the_others_back_too(conn):
         await trio.sleep(2)
         with trio.fail_after(6):
             await listener.pause()
+
+
+async def handled_twice_after_a_restart(conn, types, costs, **options):
+    """Shut down after a second, and start again. All events but those of the type "Other" have one key."""
+
+    def key(event):
+        return event.number if event.type == "Other" else "busy"
+
+    await conn.append("people", [NewEvent(name) for name in types])
+    seen = Seen(seconds=lambda event: costs[event.type])
+    store = MemoryCheckpoints()
+    async with run_listeners(listen(conn, seen, checkpoints=store, concurrency=8, key=key), **options):
+        await trio.sleep(1)
+    async with run_listeners(listen(conn, seen, checkpoints=store, concurrency=8, key=key)) as listeners:
+        await listeners.settle()
+    return len(seen.checkpoints) - len(types)
+
+
+async def test_a_backlog_that_others_pass_fits_into_a_short_grace(conn):
+    types = ["Busy"] * 450 + ["Other"] * 100
+    assert await handled_twice_after_a_restart(conn, types, {"Busy": 0.01, "Other": 0.01}, grace=2) == 0
+
+
+@pytest.mark.parametrize("first", [[], ["Costly"]], ids=["a new type", "a known type"])
+async def test_quick_calls_of_a_key_do_not_hide_its_costly_events(conn, first):
+    types = first + ["Cheap"] * 80 + ["Costly"] * 100 + ["Other"] * 100
+    assert await handled_twice_after_a_restart(conn, types, {"Cheap": 0.001, "Costly": 0.2, "Other": 0.001}) == 0

@@ -2,8 +2,8 @@
 
 Rule 1: the checkpoint stays before the oldest unfinished event, so a crash can repeat later events that were handled.
 Rule 2: an event can always begin within a small window after the oldest unfinished one. The window extends to
-`MAX_EVENTS` and `MAX_BYTES` while no key has a backlog of more than a few seconds. So the tasks stay busy, and a pause
-is quick.
+`MAX_EVENTS` and `MAX_BYTES` while no key has a backlog of more than a few seconds, or of half the time for a
+shutdown. So the tasks stay busy, and a pause is quick.
 Rule 3: the window also extends while the call for the oldest event is slow. So a slow event holds up only its own key.
 Rule 4: a pause finishes the events up to the last one that has begun, so that none of them is handled twice.
 """
@@ -61,6 +61,8 @@ class _InFlight:
     index: int = 0
     is_position: bool = False
     key: Hashable = None
+    #: The event's type. Without a key function it is empty, because no event waits for another.
+    type: str = ""
     #: When its handler was first called.
     began: float | None = None
 
@@ -68,14 +70,16 @@ class _InFlight:
 class ConcurrentDelivery(Delivery):
     """Handles several events at a time in as many tasks."""
 
-    def __init__(self, handler: CheckpointedHandler, concurrency: int, key: Callable[[Any], Hashable] | None) -> None:
+    def __init__(
+        self, handler: CheckpointedHandler, concurrency: int, key: Callable[[Any], Hashable] | None, grace: float
+    ) -> None:
         super().__init__(handler)
         self._concurrency = concurrency
         self._window = concurrency * QUEUED_PER_WORKER
         self._key = key
         self._indexes = count()
         self._in_flight: deque[_InFlight] = deque()
-        self._backlogs = Backlogs()
+        self._backlogs = Backlogs(self._window, grace)
         self._first_queued = trio.lowlevel.ParkingLot()
         self._key_ready = trio.lowlevel.ParkingLot()
         # `deliver` and `finish` wait here for the tasks.
@@ -88,6 +92,8 @@ class ConcurrentDelivery(Delivery):
         self._in_flight = deque()
         # For each key its events, the first of which is next or is being handled. A key is ready until a task takes it.
         self._queues: dict[Hashable, deque[_InFlight]] = {}
+        # For each of those keys, the number of its events by type.
+        self._types: dict[Hashable, dict[str, int]] = {}
         # A heap of those keys, by the index of their next event.
         self._ready: list[tuple[int, Hashable]] = []
         # The oldest unfinished event, once its call is slow.
@@ -139,7 +145,8 @@ class ConcurrentDelivery(Delivery):
         if self._backlogs.median is None or self._backlogs.too_long:
             return False
         # The backlog of the oldest key does not change while its call goes on, but the estimate does.
-        return not self._backlogs.is_too_long(oldest.key, len(self._queues[oldest.key]), _running_time(oldest))
+        key = oldest.key
+        return not self._backlogs.is_too_long(key, len(self._queues[key]), self._types[key], _running_time(oldest))
 
     async def _watch_oldest(self) -> None:
         """Extend the window when the oldest event is slow. One task polls, because a timer for each event is costly."""
@@ -185,11 +192,16 @@ class ConcurrentDelivery(Delivery):
         entry.key = key
         queue = self._queues.setdefault(key, deque())
         queue.append(entry)
+        if self._key is not None:
+            entry.type = event.type
         if len(queue) == 1:
+            self._types[key] = {entry.type: 1}
             heappush(self._ready, (entry.index, key))
             self._key_ready.unpark()
             return
-        self._backlogs.note_length(key, len(queue), _running_time(queue[0]))
+        types = self._types[key]
+        types[entry.type] = types.get(entry.type, 0) + 1
+        self._backlogs.note_length(key, len(queue), types, _running_time(queue[0]))
         if len(queue) > QUEUED_PER_WORKER and self._progress.filter is not None:
             # If the server cannot filter, an event keeps its whole page in memory, with all that did not match.
             entry.event = deepcopy(event)
@@ -261,23 +273,28 @@ class ConcurrentDelivery(Delivery):
             # If the event counts as not handled, its key never becomes ready again.
             if await self.handler.handle(entry.event):
                 queue.popleft().event = None
-                self._note_call(key, trio.current_time() - began, len(queue))
+                self._note_call(entry, trio.current_time() - began, len(queue))
                 self._bytes -= entry.size
                 if queue:
                     heappush(self._ready, (queue[0].index, key))
                 else:
                     del self._queues[key]
+                    del self._types[key]
                 if self._advance_checkpoint():
                     self._key_ready.unpark()
                     await self._progress.store()
             self._busy -= 1
             self._changed.unpark_all()
 
-    def _note_call(self, key: Hashable, seconds: float, events_left: int) -> None:
+    def _note_call(self, entry: _InFlight, seconds: float, events_left: int) -> None:
         self._backlogs.note_call(seconds)
         if self._key is not None:
-            self._backlogs.note_call_of(key, seconds)
-            self._backlogs.note_length(key, events_left, 0.0)
+            types = self._types[entry.key]
+            types[entry.type] -= 1
+            if not types[entry.type]:
+                del types[entry.type]
+            self._backlogs.note_call_of(entry.key, entry.type, seconds)
+            self._backlogs.note_length(entry.key, events_left, types, 0.0)
 
     def _advance_checkpoint(self) -> bool:
         """Move the checkpoint up to the first unfinished event. Return whether it has to be stored."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from functools import partial
+from math import inf
 from typing import Any, cast
 
 from trio_extreme.listeners.batch_visits import InVisits
@@ -46,6 +47,7 @@ class Dispatcher:
         *,
         concurrency: int = 1,
         key: Callable[[Any], Hashable] | None = None,
+        grace: float = inf,
     ) -> None:
         is_transactional = isinstance(run.progress, TransactionalProgress)
         splits_batches = options.batch is not None and isinstance(options.handle, Handlers)
@@ -82,7 +84,7 @@ class Dispatcher:
 
         self.delivery: Delivery
         if concurrency > 1:
-            self.delivery = ConcurrentDelivery(self.handler, concurrency, key)
+            self.delivery = ConcurrentDelivery(self.handler, concurrency, key, grace)
         elif options.batch is None:
             self.delivery = Delivery(self.handler)
         elif not splits_batches:

@@ -87,7 +87,9 @@ class PlainRunner(Runner):
         """Make a run the current one, with new parts."""
         options = self._options
         keys = KeyRange(entity_of, self._get_session)
-        self._dispatcher = Dispatcher(options, run, keys, concurrency=options.concurrency, key=options.key)
+        self._dispatcher = Dispatcher(
+            options, run, keys, concurrency=options.concurrency, key=options.key, grace=self.grace
+        )
         self.delivery = self._dispatcher.delivery
         self._queues = self._dispatcher.queues
         self.lag = Lag(self.source, self.progress, self.delivery, self.backlog)

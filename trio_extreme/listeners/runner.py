@@ -65,18 +65,22 @@ class Runner(ABC):
         self.has_run = False
         #: In the block of `run_listeners`, the names of all listeners of that block that have the same store.
         self.neighbours: frozenset[str] | None = None
+        #: The seconds that this block grants to a shutdown.
+        self.grace = inf
         self._resets = ResetWatch(options.source, waits.who, self._note_error)
         # The event that `reached` has found to be unhandled, and the time at which it asked the server.
         self._blocker: Event | None = None
         self._asked_at = -inf
 
     @contextmanager
-    def among(self, neighbours: Iterable[str]) -> Iterator[None]:
+    def among(self, neighbours: Iterable[str], grace: float) -> Iterator[None]:
+        self.grace = grace
         self.neighbours = frozenset(neighbours)
         try:
             yield
         finally:
             self.neighbours = None
+            self.grace = inf
 
     def _note_error(self, error: Exception) -> None:
         self.current.note_error(error)

@@ -62,15 +62,16 @@ class Member:
         scope = trio.CancelScope()
         async with open_plain_nursery() as nursery:
             nursery.start_soon(self._stop, stopping, grace, scope)
-            with scope, self._among(block):
+            with scope, self._among(block, grace):
                 await self.listener.run(task_status=cast("trio.TaskStatus[None]", self))
             nursery.cancel_scope.cancel()
 
-    def _among(self, block: Sequence[AnyListener]) -> AbstractContextManager[None]:
+    def _among(self, block: Sequence[AnyListener], grace: float) -> AbstractContextManager[None]:
         if not isinstance(self.listener, Listener):
             return nullcontext()
         claims = [each._claim for each in block if isinstance(each, Listener)]
-        return self.listener._runner.among(name for name, storage in claims if storage == self.listener._claim[1])
+        neighbours = [name for name, storage in claims if storage == self.listener._claim[1]]
+        return self.listener._runner.among(neighbours, grace)
 
     async def _stop(self, stopping: trio.Event, grace: float, scope: trio.CancelScope) -> None:
         await stopping.wait()
