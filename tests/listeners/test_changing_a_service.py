@@ -14,6 +14,7 @@ from trio_extreme import (
     ALL,
     END,
     START,
+    Checkpoints,
     DeadLetter,
     FanoutListener,
     FileCheckpoints,
@@ -169,6 +170,24 @@ async def test_a_further_listener_or_one_for_other_events_is_no_rename(conn, sto
     caplog.clear()
     await run_for(listen(conn, Seen(), checkpoints=store, name="outside a block", **BILLS), 1)
     assert logged(caplog, logging.WARNING) == []
+
+
+@pytest.mark.parametrize("base", [Checkpoints, MemoryCheckpoints])
+async def test_a_private_method_of_the_users_store_is_not_called(conn, caplog, base):
+    class Store(base):
+        load = AsyncMock(return_value=None)
+        store = AsyncMock()
+        _load_all = AsyncMock()
+
+    await deploy(conn, Store(), caplog, invoices=BILLS)
+    Store._load_all.assert_not_called()
+
+
+async def test_a_listener_starts_although_its_store_cannot_list_the_checkpoints(conn, caplog, monkeypatch):
+    caplog.set_level(logging.INFO)
+    monkeypatch.setattr(MemoryCheckpoints, "_load_all", AsyncMock(side_effect=OSError))
+    assert await deploy(conn, MemoryCheckpoints(), caplog, invoices=BILLS) == []
+    assert "listener 'invoices' has no checkpoint" in caplog.text
 
 
 # --- persistent subscriptions

@@ -109,10 +109,6 @@ class Checkpoints(ABC):
         """Equal for two objects that use the same storage."""
         return id(self)
 
-    async def _load_all(self, name: str) -> dict[str, str]:  # noqa: ARG002, ASYNC910 - for subclasses
-        """Return all checkpoints by name, for the holder of `name`. A store that cannot list them returns none."""
-        return {}
-
 
 class MemoryCheckpoints(Checkpoints):
     """A checkpoint store in memory, for tests and for listeners that always start from the beginning.

@@ -5,7 +5,13 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Awaitable, Callable, Mapping
+from typing import Any
 
+import trio
+
+from trio_extreme.checkpoints.base import MemoryCheckpoints
+from trio_extreme.checkpoints.file import FileCheckpoints
+from trio_extreme.checkpoints.sql.store import SqlCheckpoints
 from trio_extreme.checkpoints.texts import filter_mark, split_mark
 from trio_extreme.listeners.options import ListenerOptions
 from trio_extreme.listeners.partitions.layouts import split_layout
@@ -17,17 +23,31 @@ _NOT_A_LISTENER = re.compile(r":(partition:[0-9]+|moved)\Z")
 """The rows of further partitions, and the markers of `translate`."""
 
 
+async def list_checkpoints(store: Any, name: str) -> dict[str, str]:
+    """Return all checkpoints by name, for the holder of `name`. Only the library's own stores can list them."""
+    for cls in (MemoryCheckpoints, FileCheckpoints, SqlCheckpoints):
+        # A mock only claims to have the class, and a subclass may have an unrelated method with this private name.
+        if issubclass(type(store), cls):
+            return await cls._load_all(store, name)
+    await trio.lowlevel.checkpoint_if_cancelled()
+    return {}
+
+
 async def report_new_name(
     options: ListenerOptions, neighbours: frozenset[str] | None, load_all: Callable[[], Awaitable[Mapping[str, str]]]
 ) -> None:
     """Log the start. `neighbours` has the names that the block of `run_listeners` uses, and is None outside a block."""
     source = options.source
     start = "the end" if source.start is END else "the beginning" if source.before_start is None else source.start
-    unused = [
-        name
-        for name, text in ({} if neighbours is None else await load_all()).items()
-        if name not in (neighbours or ()) and not _NOT_A_LISTENER.search(name) and _is_alike(text, options)
-    ]
+    try:
+        unused = [
+            name
+            for name, text in ({} if neighbours is None else await load_all()).items()
+            if name not in (neighbours or ()) and not _NOT_A_LISTENER.search(name) and _is_alike(text, options)
+        ]
+    except Exception as error:  # noqa: BLE001 - the list only improves a message, so the listener can do without it
+        logger.debug("listener %r cannot list the checkpoints of its store: %s", options.name, type(error).__name__)
+        unused = []
     if not unused:
         logger.info("listener %r has no checkpoint, and starts at %s of %r", options.name, start, source.stream)
         return

@@ -18,7 +18,7 @@ from typing import Any
 
 import trio
 
-from trio_extreme.checkpoints.base import CheckpointMoved, Checkpoints, DatabaseUnavailable
+from trio_extreme.checkpoints.base import CheckpointMoved, DatabaseUnavailable
 from trio_extreme.checkpoints.sql.driver_store import lock_timeout_of
 from trio_extreme.checkpoints.sql.session import Session
 from trio_extreme.checkpoints.sql.store import own_session
@@ -28,7 +28,7 @@ from trio_extreme.listeners.dead_letters.queues import KeyRange
 from trio_extreme.listeners.dispatch import Dispatcher
 from trio_extreme.listeners.handlers import Handler, call_handler
 from trio_extreme.listeners.lag import Backlog, Lag, Measure
-from trio_extreme.listeners.new_names import report_new_name
+from trio_extreme.listeners.new_names import list_checkpoints, report_new_name
 from trio_extreme.listeners.options import PlainOptions
 from trio_extreme.listeners.partitions.layouts import entity_of
 from trio_extreme.listeners.progress import Progress, is_before
@@ -391,10 +391,8 @@ class PlainRunner(Runner):
         await self._load_dead_letters()
 
     async def _load_all_checkpoints(self) -> dict[str, str]:
-        store = self._options.checkpoints
-        # A store of the user's need not have the base class, and a mock only claims to have it.
         with self.waits.of("its store to list the checkpoints"):
-            return await store._load_all(self._options.name) if issubclass(type(store), Checkpoints) else {}
+            return await list_checkpoints(self._options.checkpoints, self._options.name)
 
     async def _store_last_checkpoint(self) -> None:
         # Raising would hide the exception that ends the listener.
