@@ -257,3 +257,32 @@ async def test_a_dead_letter_outlasts_a_restart_and_a_foreign_event_behind_it_do
         types.keys.add("new")
         await until(lambda: booked == [2, 3])
     assert types.calls == 7
+
+
+async def test_a_patient_retry_waits_only_about_a_minute_for_a_foreign_type(conn):
+    handlers, booked = booking(Envelopes())
+    await conn.append("people", [foreign(), NewEvent.of(Paid(5))])
+    async with running(listen(conn, handlers, on_error=Retry(1000))):
+        await trio.sleep(59)
+        assert booked == []
+        await trio.sleep(61)
+        assert booked == [5]
+
+
+@pytest.mark.parametrize("is_wrapped", [False, True])
+async def test_a_transient_error_gets_all_of_a_patient_retry(conn, is_wrapped):
+    class Remote(Envelopes):
+        def decode(self, event):
+            if "new" in self.keys:
+                return super().decode(event)
+            if is_wrapped:
+                raise RuntimeError from ConnectionError()
+            raise ConnectionError
+
+    handlers, booked = booking(types := Remote())
+    written = await conn.append("people", [sealed("new", 5)])
+    async with running(listener := listen(conn, handlers, on_error=Retry(1000))):
+        await trio.sleep(300)
+        types.keys.add("new")
+        await listener.reached(written)
+    assert booked == [5]

@@ -118,6 +118,7 @@ class EventTypes(Generic[E]):
         - If `decode` raises an exception for a name that is not `in` this object, the event may be another program's.
           `Handlers` then skips it after the listener's `Retry`, unless the exception came from `event.parse` or the
           name has been decoded before. To make your own names safe, override `__contains__` to return True for them.
+          For an undeclared name, only a transient error such as `OSError` is retried for more than about a minute.
         """
         if event.type in self._ignored:
             return None

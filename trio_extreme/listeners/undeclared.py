@@ -6,6 +6,8 @@ Rule 1: once `decode` has returned a body for a name, the name is the program's 
 Rule 2: until then, an error is raised only while the listener will call the handler again. So it never causes the
 policy that follows `Retry`, and another program's event neither stops the listener nor is parked.
 Rule 3: a listener retries each name once. After that, it skips failing events with that name at once.
+Rule 4: only a transient error gets all of a long `Retry`. Any other error is retried until the listener would count as
+stalled, because another program's event fails in the same way for ever.
 
 The listener describes its attempt in a context variable, because the program's own functions may stand between the
 listener and `Handlers`.
@@ -19,12 +21,19 @@ from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from typing import NamedTuple
 
+import trio
+
+from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.model.events import Event
+from trio_extreme.net.reminders import PATIENCE
+from trio_extreme.operations.base import NO_ANSWER
 
 logger = logging.getLogger("trio_extreme.listeners")
 
 _MAX_NAMES = 1000
 """The most type names that are remembered. Other programs choose the names, so there must be a limit."""
+
+_TRANSIENT = (OSError, trio.TooSlowError, trio.BrokenResourceError, DatabaseUnavailable, *NO_ANSWER)
 
 _DECLARING = "declare it: override __contains__ of the EventTypes to return True for that name"
 _NOTE = f"If this event type is the program's own, {_DECLARING}. Otherwise put the name into ignore="
@@ -37,13 +46,16 @@ class DecodeRetries:
         self._max_retries = max_retries
         self._note_error = note_error
         self._exhausted: set[str] = set()
+        # For each name, the time of the first retry since which no error has been transient.
+        self._failing_since: dict[str, float] = {}
 
     def attempt(self, retries: int = 0) -> AbstractContextManager[None]:
         """Return a context manager for the calls of the handler that follow this many retries of their events.
 
         The listener's task enters a single one for all first attempts, which is cheaper than one for each event.
         """
-        return _attempting(_Attempt(self, is_last=retries >= self._max_retries))
+        retried_at = trio.current_time() if retries else None
+        return _attempting(_Attempt(self, is_last=retries >= self._max_retries, retried_at=retried_at))
 
     def attempt_of_dead_letter(self, retries: int, *, has_failed: bool) -> AbstractContextManager[None]:
         """Like `attempt`. An entry that has failed is retried for ever, unlike one that has only waited for its key."""
@@ -52,16 +64,42 @@ class DecodeRetries:
     def are_left(self, name: str) -> bool:
         return name not in self._exhausted and len(self._exhausted) < _MAX_NAMES
 
+    def is_worth_retrying(self, name: str, error: Exception, retried_at: float | None) -> bool:
+        """Note the error of an attempt, and return whether a further one may succeed."""
+        if retried_at is None:
+            return True
+        if _is_transient(error):
+            self._failing_since.pop(name, None)
+            return True
+        return retried_at - self._failing_since.setdefault(name, retried_at) < PATIENCE
+
     def note_skipped(self, name: str, error: Exception) -> None:
+        self._failing_since.pop(name, None)
         if len(self._exhausted) < _MAX_NAMES:
             self._exhausted.add(name)
         self._note_error(error)
+
+
+def _is_transient(error: BaseException) -> bool:
+    """Return whether an error, or one that caused it, is a failure of I/O. Libraries wrap those in their own errors."""
+    unseen: list[BaseException | None] = [error]
+    seen: set[int] = set()
+    while unseen:
+        each = unseen.pop()
+        if isinstance(each, _TRANSIENT):
+            return True
+        if each is not None and id(each) not in seen:
+            seen.add(id(each))
+            unseen += [each.__cause__, each.__context__]
+    return False
 
 
 class _Attempt(NamedTuple):
     #: None outside a listener.
     retries: DecodeRetries | None
     is_last: bool
+    #: Trio's time at the start of a retry. `decode` may run in a thread that cannot read that clock.
+    retried_at: float | None = None
 
 
 _ONLY_ATTEMPT = _Attempt(None, is_last=True)
@@ -113,8 +151,10 @@ class UndeclaredTypes:
 
     def note_failure(self, event: Event, error: Exception) -> bool:
         """Note that `decode` has failed for a name that is not in `decoded`. Return whether to retry the event."""
-        retries, is_last = _current_attempt.get()
-        if not is_last and (retries is None or retries.are_left(event.type)):
+        retries, is_last, retried_at = _current_attempt.get()
+        if retries is not None and not is_last:
+            is_last = not (retries.are_left(event.type) and retries.is_worth_retrying(event.type, error, retried_at))
+        if not is_last:
             if not is_of_undeclared_type(error):
                 error.add_note(_NOTE)
             return True
