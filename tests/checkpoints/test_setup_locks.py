@@ -2,6 +2,7 @@
 
 from contextlib import asynccontextmanager
 from functools import partial
+from types import SimpleNamespace
 
 import psycopg
 import pytest
@@ -13,6 +14,7 @@ from tests.support.listening import listen, running
 from tests.support.postgres import query
 from trio_extreme import PostgresCheckpoints
 from trio_extreme.checkpoints import DatabaseUnavailable
+from trio_extreme.checkpoints.sql.postgres.setup_retries import _Retries
 
 __all__ = ["node"]
 
@@ -144,3 +146,46 @@ async def test_handlers_keep_their_lock_timeout_after_a_retry(dsn, reader, optio
         nursery.start_soon(release)
         async with PostgresCheckpoints(dsn + options, setup=setup).begin("people") as db:
             assert await db.fetchall("SHOW lock_timeout") == [(expected,)]
+
+
+async def test_a_replica_starts_beside_overlapping_writers_that_outlast_half_of_timeout(dsn):
+    async def write(delay):
+        await trio.sleep(delay)
+        while True:
+            await in_thread(query, dsn, "INSERT INTO seen VALUES (1); SELECT pg_sleep(1)")
+
+    query(dsn, SETUP)
+    async with trio.open_nursery() as nursery:
+        for delay in (0, 0.25, 0.5, 0.75):
+            nursery.start_soon(write, delay)
+        await until(lambda: query(dsn, "SELECT FROM seen"))
+        async with connecting(PostgresCheckpoints(dsn, setup=ALTER, timeout=1)):
+            pass
+        nursery.cancel_scope.cancel()
+
+
+def test_the_limit_exceeds_half_of_timeout_only_after_the_holders_have_ended(dsn, reader):
+    def limits(attempts):
+        return [retries.choose_limit(ALTER, 0.2, connection) for _ in range(attempts)]
+
+    def read_again():
+        reader.rollback()
+        reader.execute("SELECT * FROM seen")
+
+    retries = _Retries()
+    query(dsn, "CREATE TABLE unrelated ()")
+    with psycopg.connect(dsn, autocommit=True) as own, psycopg.connect(dsn) as other:
+        other.execute("SELECT FROM unrelated")
+        connection = SimpleNamespace(fetch=lambda sql, *parameters: own.execute(sql, parameters).fetchall())
+        assert limits(3) == [0.2, 0.2, 0.2]
+        read_again()
+        assert limits(2) == [0.4, 0.2]
+        read_again()
+        assert limits(2) == [0.8, 0.2]
+        read_again()
+        reader.execute("SET application_name = pg_dump")
+        assert limits(1) == [0.2]
+        reader.rollback()
+        limits(1)
+        # Without a known holder, nothing shows that the request can succeed.
+        assert limits(1) == [0.2]

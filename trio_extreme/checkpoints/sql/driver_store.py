@@ -16,7 +16,7 @@ from trio_extreme.checkpoints.sql.driver_session import DriverSession
 from trio_extreme.checkpoints.sql.errors import leaves_of
 from trio_extreme.checkpoints.sql.postgres.pool import Pool, logging_in, make_room, using_pool
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
-from trio_extreme.checkpoints.sql.postgres.setup_retries import until_set_up
+from trio_extreme.checkpoints.sql.postgres.setup_retries import ChooseLimit, until_set_up
 from trio_extreme.checkpoints.sql.postgres.tables import Memory
 from trio_extreme.checkpoints.sql.session import Db, Session
 from trio_extreme.checkpoints.sql.store import SqlCheckpoints
@@ -108,7 +108,7 @@ class DriverStore(SqlCheckpoints[Db]):
             )
 
     @asynccontextmanager
-    async def _open_once(self, name: str, setup_lock_limit: float) -> AsyncIterator[DriverSession]:
+    async def _open_once(self, name: str, choose_lock_limit: ChooseLimit) -> AsyncIterator[DriverSession]:
         memory = self._memories.setdefault(name, Memory())
         try:
             connection = await self._database.connect()
@@ -118,7 +118,7 @@ class DriverStore(SqlCheckpoints[Db]):
         try:
             session = self._session_class()(name, self, connection, memory, is_concurrent=False)
             if isinstance(session, PostgresSession):
-                session.setup_lock_limit = setup_lock_limit
+                session.choose_lock_limit = choose_lock_limit
             async with AsyncExitStack() as stack:
                 with logging_in(connection):
                     await stack.enter_async_context(session.prepared(self._schema))

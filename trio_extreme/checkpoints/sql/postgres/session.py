@@ -28,7 +28,8 @@ from trio_extreme.checkpoints.sql.errors import (
 from trio_extreme.checkpoints.sql.postgres import tables
 from trio_extreme.checkpoints.sql.postgres.heartbeat import Heartbeat
 from trio_extreme.checkpoints.sql.postgres.locks import OF_HOLDERS, AdvisoryLocks
-from trio_extreme.checkpoints.sql.postgres.setup import FIRST_LOCK_LIMIT, can_be_shortened, needed_again
+from trio_extreme.checkpoints.sql.postgres.setup import can_be_shortened, needed_again
+from trio_extreme.checkpoints.sql.postgres.setup_retries import ChooseLimit, first_limit
 from trio_extreme.checkpoints.sql.session import Move
 from trio_extreme.checkpoints.sql.statements import (
     POSTGRES_CHECK_AND_LOAD,
@@ -78,7 +79,8 @@ class PostgresSession(DriverSession):
         super().__init__(name, store, connection, memory, is_concurrent=is_concurrent)
         self.heartbeat = Heartbeat(connection)
         #: Seconds for which `setup` may wait for a lock in `prepared`.
-        self.setup_lock_limit = FIRST_LOCK_LIMIT
+        self.choose_lock_limit: ChooseLimit = first_limit
+        self._setup_lock_limit: float | None = None
         self._plans = _Plans.NONE
         self.locks = AdvisoryLocks(self)
         self._marks: tuple[int, ...] = ()
@@ -271,7 +273,10 @@ class PostgresSession(DriverSession):
         self._load()
 
     def _run_all_setup(self) -> None:
-        with tables.giving_way(self.connection, self._setup, self.setup_lock_limit):
+        # One attempt runs `setup` twice if it has to find the schema first.
+        if self._setup_lock_limit is None:
+            self._setup_lock_limit = self.choose_lock_limit(self.connection)
+        with tables.giving_way(self.connection, self._setup, self._setup_lock_limit):
             self._run_setup(self._setup)
 
     def _format(self, sql: str) -> str:

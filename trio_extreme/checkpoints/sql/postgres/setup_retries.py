@@ -1,7 +1,8 @@
 """Retries a `setup` that has given up a lock request, so that the queries behind that request could run.
 
 Rule 1: the limit for a lock request doubles up to half of `timeout`. Beside writers whose transactions overlap, a
-request is granted only if it outlasts those transactions.
+request is granted only if it outlasts those transactions. So the limit doubles further each time that all transactions
+which held locks on the tables have ended. It is half of `timeout` again while one of them lasts, as a long reader does.
 Rule 2: each pause is twice as long as the request before it, so the table is usable for most of the time.
 Rule 3: sessions with the same `setup` retry one at a time, or each would block the table during the others' pauses.
 Rule 4: each attempt has a new connection, because a rollback does not undo statements such as PREPARE.
@@ -10,13 +11,16 @@ Rule 4: each attempt has a new connection, because a rollback does not undo stat
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from typing import TypeVar
+from functools import partial
+from typing import TypeAlias, TypeVar
 
 import trio
 
+from trio_extreme.checkpoints.drivers.base import Connection
 from trio_extreme.checkpoints.sql.postgres.setup import FIRST_LOCK_LIMIT, SetupGaveWay
 from trio_extreme.net.reminders import Reminder
 
@@ -25,6 +29,19 @@ logger = logging.getLogger("trio_extreme.listeners")
 T = TypeVar("T")
 
 _PAUSE_PER_LIMIT = 2
+
+# After a request has timed out, PostgreSQL does not tell which table it was for. So any name in `setup` counts.
+_HOLDERS = """
+    SELECT DISTINCT virtualtransaction, coalesce(application_name = 'pg_dump', false)
+    FROM pg_locks JOIN pg_class ON pg_class.oid = relation LEFT JOIN pg_stat_activity USING (pid)
+    WHERE granted AND pid IS DISTINCT FROM pg_backend_pid()
+        AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+        AND lower(relname) = ANY (string_to_array(%s, '"'))
+"""
+_NAME = re.compile(r'"([^"]+)"|([\w$]+)')
+
+ChooseLimit: TypeAlias = Callable[[Connection], float]
+"""Returns the limit for the lock requests of one attempt, in seconds. It blocks."""
 
 
 @dataclass
@@ -35,16 +52,37 @@ class _Retries:
     #: The limit of the latest attempt, in seconds.
     limit: float = FIRST_LOCK_LIMIT
     users: int = 0
+    #: The longest limit of any attempt, in seconds.
+    highest: float = FIRST_LOCK_LIMIT
+    #: The transactions that have to end before the limit may exceed half of `timeout`.
+    holders: frozenset[str] = frozenset()
+
+    def choose_limit(self, setup: str, longest: float, connection: Connection) -> float:
+        """Return the limit for the next attempt. It exceeds `longest` only if waiting would have succeeded before."""
+        names = '"'.join({quoted or plain for quoted, plain in _NAME.findall(setup.lower())})
+        is_dump = dict(connection.fetch(_HOLDERS, names))
+        have_ended = self.holders.isdisjoint(is_dump)
+        may_exceed = bool(self.holders) and have_ended and not any(is_dump.values())
+        if have_ended:
+            self.holders = frozenset(is_dump)
+        self.limit = 2 * self.highest if may_exceed else min(2 * self.highest, longest)
+        self.highest = max(self.highest, self.limit)
+        return self.limit
+
+
+def first_limit(_: Connection) -> float:
+    """Return the limit for the first attempt."""
+    return FIRST_LOCK_LIMIT
 
 
 _blocked = trio.lowlevel.RunVar[dict[tuple[str, str], _Retries]]("trio_extreme blocked setups")
 
 
-async def until_set_up(attempt: Callable[[float], Awaitable[T]], store: object, longest: float) -> T:
-    """Call `attempt` with a growing limit of up to `longest` seconds, until it does not raise `SetupGaveWay`."""
+async def until_set_up(attempt: Callable[[ChooseLimit], Awaitable[T]], store: object, longest: float) -> T:
+    """Call `attempt` with a growing limit until it does not raise `SetupGaveWay`. `longest` is half of `timeout`."""
     reminder = Reminder()
     try:
-        return await attempt(FIRST_LOCK_LIMIT)
+        return await attempt(first_limit)
     except SetupGaveWay as error:
         setup = error.setup
     has_warned = False
@@ -53,16 +91,15 @@ async def until_set_up(attempt: Callable[[float], Awaitable[T]], store: object, 
             # A session that has waited for another one's success need not pause or begin with a short limit.
             if retries.limit > FIRST_LOCK_LIMIT:
                 with suppress(SetupGaveWay):
-                    return await attempt(min(retries.limit, longest))
+                    return await attempt(lambda _: min(retries.limit, longest))
             while True:
                 # A large `timeout` takes long to reach the longest limit, so the usual reminders apply before that too.
                 if reminder.take() or (retries.limit >= longest and not has_warned):
                     has_warned = True
                     _warn(store, reminder.waited, longest)
                 await trio.sleep(_PAUSE_PER_LIMIT * retries.limit)
-                retries.limit = min(2 * retries.limit, longest)
                 with suppress(SetupGaveWay):
-                    return await attempt(retries.limit)
+                    return await attempt(partial(retries.choose_limit, setup, longest))
 
 
 @contextmanager
@@ -85,8 +122,9 @@ def _sharing_retries(store: str, setup: str) -> Iterator[_Retries]:
 def _warn(store: object, waited: float, limit: float) -> None:
     logger.warning(
         "the setup of %s has waited %.0f s for a lock, and keeps retrying. It gives up each request after at most "
-        "%g s, half of timeout, so that other queries can run. End the long transactions on its tables, or move "
-        "statements such as ALTER TABLE to a schema migration",
+        "%g s, half of timeout, so that other queries can run. It waits longer only after the transactions that "
+        "blocked it have ended. End the long transactions on its tables, or move statements such as ALTER TABLE to a "
+        "schema migration",
         store,
         waited,
         limit,
