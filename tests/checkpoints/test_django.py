@@ -137,6 +137,38 @@ def test_a_second_alias_logs_in_once_a_second(driver, start, shop, dsn, partitio
     assert pids[-1] not in pids[:-1]
 
 
+@pytest.mark.parametrize("partitions", [None, 2])
+@pytest.mark.parametrize("sql", ["SET search_path = tenant", "SELECT set_config('search_path', 'tenant', false)"])
+def test_the_next_event_does_not_inherit_the_session_of_a_second_alias(driver, start, shop, dsn, *, sql, partitions):
+    from django.db import connections  # noqa: PLC0415 - as above
+
+    def own_wrapper(execute, *args):
+        return execute(*args)
+
+    async def handle(event, db):
+        with connections[second].execute_wrapper(own_wrapper):
+            paths.add(select(second, "SELECT current_setting FROM path"))
+        assert own_wrapper not in connections[second].execute_wrappers
+        with connections[second].cursor() as cursor:
+            cursor.execute(sql)
+
+    shop.query("CREATE VIEW path AS SELECT current_setting('search_path')")
+    second, paths = driver.alias(dsn), set()
+    shop.append(4)
+    start(handle, partitions=partitions).until_at(3)
+    assert paths == {'"$user", public'}
+
+
+def test_an_idle_listener_closes_the_connection_of_a_second_alias(driver, start, shop, dsn):
+    async def handle(event, db):
+        pids.append(select(second))
+
+    second, pids = driver.alias(dsn), []
+    shop.append(2)
+    start(handle).until_at(1)
+    wait_until(lambda: not shop.query(f"SELECT pid FROM pg_stat_activity WHERE pid = {pids[-1]}"))  # noqa: S608
+
+
 def test_a_broken_connection_is_closed_at_once(driver, start, shop, dsn):
     async def handle(event, db):
         select(second)

@@ -99,6 +99,13 @@ class Connection(FrameworkConnection):
         if not is_concurrent:
             self._visited.add(caller)
 
+    async def tidy_while_idle(self) -> None:
+        caller = find_caller()
+        while True:
+            await self._others.until_idle()
+            if caller is not None and caller in self._visited:
+                await caller.visit(self._others.close_idle)
+
     async def close(self) -> None:
         await super().close()
         if (caller := find_caller()) is not None and caller in self._visited:
