@@ -999,8 +999,8 @@ class Listener:
       event counts as not handled
     - `concurrency`, `key`: handle this many events at a time. Events with the same key stay in order; without `key`
       there is no order. Other keys run up to 10,000 events or 32 MiB ahead, and that many can come again after a crash.
-      If a key's backlog would take over five seconds, they run only `4 * concurrency` events ahead, unless the call
-      for the oldest event is slow or being retried
+      If a key's backlog would take over five seconds, or over half of the `grace` of `run_listeners`, they run only
+      `4 * concurrency` events ahead, unless the call for the oldest event is slow or being retried
     - `partitions`: divide the events into this many partitions, up to 256, which run side by side and which all
       replicas share, with or without `standby`. It needs a store in PostgreSQL. `key` returns a string, bytes, an
       integer or a UUID, by default the event's stream. `concurrency` limits the transactions that a replica runs at a

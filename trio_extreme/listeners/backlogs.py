@@ -80,7 +80,7 @@ class Backlogs:
         return running + (events - 1) * _OVERDUE_FACTOR * running > self._max_seconds
 
     def _has_costly_types(self, types: Mapping[str, int]) -> bool:
-        """Return whether a backlog may be too long for its types. The key's past calls may have been for other types."""
+        """Return whether a backlog may be too long for its types. A key's past calls may have had other types."""
         seconds = 0.0
         unmeasured = 0
         for event_type, events in types.items():
