@@ -1,4 +1,4 @@
-"""Has a release pickle an object of each public class, for test_pickles.py: `python -m tests.released.pickles COMMIT`.
+"""Has a release pickle an object of each value type, for test_pickles.py: `python -m tests.released.pickles COMMIT`.
 
 This program runs with each release, so it asks what the package has. It fails if it has no object of a class.
 """
@@ -45,6 +45,11 @@ ALIVE = {
 }
 """Their objects hold a connection, and so the tasks of a running Trio."""
 ABSTRACT = {"Checkpoints", "RunSync", "TransactionalCheckpoints"}
+NOT_VALUES = {
+    *("Admin", "EventTypes", "Handlers"),
+    *("FileCheckpoints", "MemoryCheckpoints", "PostgresCheckpoints", "SqliteCheckpoints"),
+}
+"""Only the pickles that releases up to 0.5.0 have written of these are promised to load."""
 
 
 @dataclass
@@ -200,6 +205,8 @@ def write(commit):
             objects[name] = build(kind, **given.get(name, {}))
     pickles = {}
     for name, value in sorted(objects.items()):
+        if name in NOT_VALUES and tuple(map(int, te.__version__.split(".")[:2])) > (0, 5):
+            continue
         try:
             data = pickle.dumps(value)
             pickles[name] = {"pickle": base64.b64encode(data).decode(), "content": content(pickle.loads(data))}  # noqa: S301 - our own bytes

@@ -80,7 +80,7 @@ def test_every_object_has_what_todays_methods_need(commit):
             assert missing_attributes(load(commit, name), fresh) == []
 
 
-@each_release
+@pytest.mark.parametrize("commit", [commit for commit in COMMITS if "Handlers" in stored_by(commit)])
 def test_handlers_still_handle(commit):
     handlers = load(commit, "Handlers")
     assert trio.run(handlers, recorded("Lent", {"member": "ana"})).type == "Lent"

@@ -136,7 +136,7 @@ class Handlers:
 
     def _call_decode(self, event: Event, types: EventTypes[Any]) -> object:
         """Return what the user's `decode` makes of an event, or None if the event is to be skipped."""
-        undeclared = self._undeclared
+        undeclared = self.__undeclared
         try:
             body = types.decode(event)
         except UnknownEventType:
@@ -157,7 +157,7 @@ class Handlers:
         return body
 
     @cached_property
-    def _undeclared(self) -> UndeclaredTypes:
+    def __undeclared(self) -> UndeclaredTypes:
         # The constructor does not run for an object that is unpickled.
         return UndeclaredTypes(type(self._decoder).__name__)
 
