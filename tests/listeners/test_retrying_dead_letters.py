@@ -197,6 +197,47 @@ async def test_a_long_queue_that_heals_later_takes_turns_with_new_events(bank):
         await bank.until_whole(listener, seconds=25)
 
 
+async def test_the_queue_of_a_key_that_needs_most_of_the_time_drains(bank):
+    bank.bad = {(A, 0)}
+    async with running(listener := bank.listener(slowly(bank, 0.05))):
+        for _ in range(100):
+            await bank.write("a", rounds=1)
+            await trio.sleep(1 / 14)
+            if bank.failures:
+                bank.bad.clear()
+        assert (len(bank.failures), await entries_of(listener)) == (1, [])
+
+
+async def test_new_events_that_keep_arriving_get_as_much_time_as_retries_that_succeed(bank):
+    async def handle(event, db):
+        await trio.sleep(1 if event.stream == A else 0.3)
+        await bank.book(event, db)
+        if event.stream == B or event.number == 0:
+            await bank.write("b", rounds=1)
+
+    bank.bad = {(A, 0)}
+    await bank.write("a", rounds=2)
+    async with running(listener := bank.listener(handle)):
+        await bank.catch_up(listener)
+        bank.bad.clear()
+        await trio.sleep(5)
+    assert turns(bank)[:6] == ["a0", "b0", "b1", "b2", "b3", "a1"]
+
+
+async def test_a_failed_retry_is_followed_by_a_full_break_after_others_have_succeeded(bank):
+    slow = set()
+    bank.bad = {(A, 0), (B, 0), (C, 0)}
+    await bank.write("abc", rounds=1)
+    async with running(listener := bank.listener(slowly(bank, 2, only=slow))):
+        await bank.catch_up(listener)
+        slow.update(bank.written)
+        bank.bad.remove((A, 0))
+        bank.failures.clear()
+        await trio.sleep(10)
+    first, second = bank.failures
+    assert (turns(bank), round(second[0] - first[0])) == (["a0"], 4)
+
+
 async def test_while_the_server_is_away_a_key_that_has_failed_is_not_retried(bank, node, caplog):
     bank.bad = {(A, 0)}
     await bank.write("a", rounds=1)

@@ -7,7 +7,8 @@ schedule is harmless: it only delays that key's events.
 Rule 3: a retry locks the checkpoint, deletes the head, and calls the handler in one transaction. It rolls back unless
 it has deleted the very row whose event it has read.
 Rule 4: after a start or a takeover, retries go before new events for as long as they succeed. Later retries take turns
-with new events. After any failed retry, new events get as much time as the retries have had.
+with new events. In their turn, new events get as much time as the retries have had. Unless a retry has failed, that
+turn ends as soon as no event is waiting.
 """
 
 from __future__ import annotations
@@ -116,6 +117,8 @@ class KeyQueues:
         self._errors = errors
         self._outage = Outage(run.waits.who, "the server to send a dead letter's event")
         self._break_ends = -inf
+        # After retries that have succeeded, the time at which the break ends unless another event arrives.
+        self._idle_ends = inf
         # Seconds that new events get after the next load, because a retry has ended with the loss of the database.
         self._owed_break = 0.0
         self._has_last_retry_failed = False
@@ -125,7 +128,7 @@ class KeyQueues:
     @property
     def due(self) -> float:
         """The time at which `work` has an entry to retry."""
-        due = max(self._schedule.next_due, self._break_ends)
+        due = max(self._schedule.next_due, min(self._break_ends, self._idle_ends))
         key = self._schedule.first()
         # An inherited key waits for the server, so that events which have already arrived do not overtake it.
         if self._source.conn.is_connected or (key is not None and key.is_inherited):
@@ -158,6 +161,7 @@ class KeyQueues:
                 heads.setdefault(row.key, row)
         self._schedule.load(heads)
         self._break_ends = trio.current_time() + self._owed_break
+        self._idle_ends = inf
         self._owed_break = 0.0
         self._monitor.observers.add(self._note_heads)
 
@@ -213,6 +217,8 @@ class KeyQueues:
             self._run.note_error(error)
             self._monitor.report_full(error)
             return error
+        if self._idle_ends < inf:
+            self._end_break_when_idle()
         return None
 
     async def _wait_for_room(self, full: QueueFull, deadline: float) -> None:
@@ -276,6 +282,8 @@ class KeyQueues:
         while trio.current_time() >= self.due and not self._run.stop_signal.is_set:
             key = self._schedule.first()
             assert key is not None
+            self._break_ends = -inf
+            self._idle_ends = inf
             is_inherited = key.is_inherited
             may_fail = key.failures or self._has_last_retry_failed
             with self._keys.try_retry_slot() if may_fail else _without_limit() as has_slot:
@@ -286,12 +294,18 @@ class KeyQueues:
             seconds = trio.current_time() - began
             if not has_succeeded or (seconds > _ROUND and not is_inherited):
                 self._take_break(seconds)
+                if has_succeeded:
+                    # With idle breaks, the queue of a key that needs more than half of the time would never drain.
+                    self._end_break_when_idle()
                 return
             if is_inherited:
                 began = trio.current_time()
 
     def _take_break(self, seconds: float) -> None:
         self._break_ends = trio.current_time() + min(max(seconds, _SHORTEST_BREAK), _LONGEST_BREAK)
+
+    def _end_break_when_idle(self) -> None:
+        self._idle_ends = trio.current_time() + _SHORTEST_BREAK
 
     async def _take_turn(self, key: BlockedKey, waited_for: set[str]) -> bool:
         """Retry the head of a key, unless another key turns out to have an older one. Return False after a failure."""
