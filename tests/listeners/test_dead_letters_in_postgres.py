@@ -1,7 +1,7 @@
 """`DeadLetter` on a real PostgreSQL: with partitions, replicas, roles and restores, and with each driver."""
 
 import threading
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 
 import psycopg
@@ -31,7 +31,7 @@ from trio_extreme import (
 from trio_extreme.checkpoints.sql.dead_letters import CREATE, DeadLetterTable
 from trio_extreme.checkpoints.sql.store import open_session
 from trio_extreme.embedded import open_node
-from trio_extreme.listeners.dead_letters import monitor, queues, schedule
+from trio_extreme.listeners.dead_letters import entries, monitor, queues, schedule
 
 __all__ = ["settings"]
 
@@ -412,6 +412,59 @@ async def test_a_request_does_not_wait_for_a_retry_that_hangs(bank, dsn):
             await listener.retry_dead_letters()
             await listener.retry_dead_letters(await listener.dead_letters())
     assert query(dsn, f"SELECT stream, requests FROM {TABLE} WHERE requests > 0") == [("account-b", 2)]  # noqa: S608
+
+
+@pytest.mark.parametrize("caller", ["owner", "partitioned owner", "standby", "not started"])
+@pytest.mark.usefixtures("no_backoff")
+async def test_a_request_during_a_retry_that_fails_causes_one_more_retry(bank, caller, caplog):
+    async def handle(event, db):
+        if not has_begun.is_set():
+            has_begun.set()
+            await may_fail.wait()
+        await bank.book(event, db)
+
+    async def request():
+        await listener.retry_dead_letters()
+        has_returned.set()
+
+    has_begun = trio.Event()
+    has_returned = trio.Event()
+    may_fail = trio.Event()
+    options = {"partitions": 2} if caller == "partitioned owner" else {"standby": True}
+    await fill(bank, **options)
+    bank.failures.clear()
+    async with running(owner := bank.listener(handle, **options)), AsyncExitStack() as stack:
+        await has_begun.wait()
+        listener = owner if "owner" in caller else bank.listener(**options)
+        if caller == "standby":
+            await stack.enter_async_context(running(listener))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(request)
+            if caller != "not started":
+                await has_returned.wait()
+            await trio.sleep(0.5)
+            may_fail.set()
+        await until(lambda: len(bank.failures) == 2)
+        await trio.sleep(0.5)
+    assert len(bank.failures) == 2
+    assert "is still retrying" not in caplog.text
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+async def test_a_listener_that_is_not_started_says_if_it_could_not_store_a_request(bank, monkeypatch, caplog, hangs):
+    async def handle(event, db):
+        has_begun.set()
+        await trio.sleep(1000 if hangs else 0.5)
+
+    has_begun = trio.Event()
+    if hangs:
+        monkeypatch.setattr(entries, "_PATIENCE", 0.2)
+    await fill(bank)
+    async with running(bank.listener(handle)):
+        await has_begun.wait()
+        with trio.fail_after(30):
+            await bank.listener().retry_dead_letters()
+    assert (f"is still retrying its dead letter {A}/1" in caplog.text) == hangs
 
 
 async def test_a_retry_that_costs_each_replica_its_lock_holds_up_no_other_key(bank):

@@ -343,7 +343,10 @@ class Listener:
         """
         self._refuse_handler("retry_dead_letters()")
         chosen = None if entries is None else check_entries(entries)
-        gone = await self._runner.monitor.intervene(partial(request_retry, entries=chosen))
+        monitor = self._runner.monitor
+        run = self._runner.current
+        request_later = None if run.is_stopped or run.is_halted else monitor.request_later
+        gone = await monitor.intervene(partial(request_retry, entries=chosen, request_later=request_later))
         await report_found(self._source, self._runner.waits.who, gone)
 
     async def discard_dead_letters(self, entries: Iterable[DeadLetterEntry]) -> int:

@@ -152,15 +152,34 @@ class DeadLetterTable:
         where = self._session.name, *_primary_key(row.key, row.checkpoint)
         await self._session.execute(sql, row.error, int(row.is_gone), *where)
 
-    async def request_retry(self, key: int | None) -> None:
-        """Record a request at the head of one queue, or of all. A head that is being retried needs none."""
+    async def request_retry(self, key: int | None) -> list[Row]:
+        """Record a request at the head of one queue, or of all.
+
+        Return the heads that were skipped because a running retry has locked them. Pass these to `repeat_request`.
+        """
         conditions = _IS_HEAD if key is None else _IS_HEAD + _OF_KEY
         parameters = () if key is None else (str(key),)
         if self._session.statements is SQLITE:
+            # SQLite has no row locks. A transaction that reads first would fail instead of waiting for another writer.
             await self._run(_REQUEST + conditions, *parameters)
-            return
+            return []
+        before = await self._select(conditions, *parameters)
+        if await self._request_unless_locked(conditions, *parameters) == len(before):
+            return []
+        unchanged = {(row.key, row.checkpoint, row.requests) for row in await self._select(conditions, *parameters)}
+        return [row for row in before if (row.key, row.checkpoint, row.requests) in unchanged]
+
+    async def repeat_request(self, head: Row) -> bool:
+        """Record a request at a head that was skipped. Return False if its retry is still running."""
+        if await self._request_unless_locked(_IS_ROW, *_primary_key(head.key, head.checkpoint)):
+            return True
+        current = await self.head(head.key)
+        return current is None or current.checkpoint != head.checkpoint
+
+    async def _request_unless_locked(self, conditions: str, *parameters: object) -> int:
         # Waiting for a retry that hangs would keep the heads of all other keys locked.
-        await self._run(_REQUEST + _UNLESS_LOCKED.replace("{conditions}", conditions), self._session.name, *parameters)
+        sql = _REQUEST + _UNLESS_LOCKED.replace("{conditions}", conditions)
+        return (await self._run(sql, self._session.name, *parameters)).changed
 
     async def _select(self, rest: str, *parameters: object) -> list[Row]:
         return [_row_of(*values) for values in (await self._run(_SELECT + rest, *parameters)).rows]

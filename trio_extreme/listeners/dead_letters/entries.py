@@ -2,16 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import logging
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from uuid import UUID
+
+import trio
 
 from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable, Row
 from trio_extreme.checkpoints.sql.session import Session
 from trio_extreme.errors import refuse
 from trio_extreme.listeners.partitions.layouts import row_name, split_layout
+from trio_extreme.model.events import printable
 from trio_extreme.model.values import Position
+
+logger = logging.getLogger("trio_extreme.listeners")
+
+_PATIENCE = 5.0
+"""Seconds that a request waits for running retries, if no running listener can store it later."""
+
+_REPEAT_INTERVAL = 0.1
+"""Seconds between two attempts to store such a request. A key that has failed is unlocked for longer than this."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,16 +61,39 @@ async def list_entries(session: Session) -> list[DeadLetterEntry]:
     return [entry_of(row) for row in await table.rows()] if await table.exists() else []
 
 
-async def request_retry(session: Session, entries: list[DeadLetterEntry] | None) -> list[Row]:
-    """Request a retry of the keys of these entries, or of all. Return their rows that are gone, and so not retried."""
+async def request_retry(
+    session: Session, entries: list[DeadLetterEntry] | None, request_later: Callable[[list[Row]], None] | None = None
+) -> list[Row]:
+    """Request a retry of the keys of these entries, or of all. Return their rows that are gone, and so not retried.
+
+    A head cannot take a request while it is being retried. `request_later` gets such heads. Without that function, this
+    waits for their retries for a limited time.
+    """
     table = DeadLetterTable(session)
     if not await table.exists():
         return []
     keys = None if entries is None else {entry.key_hash for entry in entries}
+    locked: list[Row] = []
     for key in [None] if keys is None else keys:
         async with session.open_transaction(None):
-            await table.request_retry(key)
+            locked += await table.request_retry(key)
+    if request_later is None:
+        await _request_when_unlocked(session, locked)
+    else:
+        request_later(locked)
     return [row for row in await table.rows() if row.is_gone and (keys is None or row.key in keys)]
+
+
+async def _request_when_unlocked(session: Session, heads: list[Row]) -> None:
+    table = DeadLetterTable(session)
+    deadline = trio.current_time() + _PATIENCE
+    await trio.lowlevel.checkpoint()
+    while heads and trio.current_time() < deadline:
+        await trio.sleep(_REPEAT_INTERVAL)
+        heads = [head for head in heads if not await table.repeat_request(head)]
+    for head in heads:
+        msg = "listener %r is still retrying its dead letter %s/%d. If that retry fails, request another one"
+        logger.warning(msg, session.name, printable(head.stream), head.number)
 
 
 async def discard(session: Session, entries: list[DeadLetterEntry]) -> int:

@@ -67,6 +67,8 @@ class Monitor:
         self._who = f"listener {name!r}"
         # The totals that the next poll finds unless another replica or an operator has changed the table.
         self._expected: Summary | None = None
+        # The heads for which a retry was requested while a running retry had them locked.
+        self._requested: set[Row] = set()
         self._not_empty: Reminder | None = None
         self._full: Reminder | None = None
 
@@ -133,12 +135,17 @@ class Monitor:
                         self._note(await self._read_summary(DeadLetterTable(session)))
                     return result
 
+    def request_later(self, heads: list[Row]) -> None:
+        """Let the polls store a request at each of these heads, once its running retry has failed."""
+        self._requested.update(heads)
+
     async def poll(self, session: Session) -> None:
         """Look for changes by other replicas, if that is due."""
         if not self.has_policy or trio.current_time() < self.poll_at:
             return
         self.poll_at = self._time_of_poll(_POLL_INTERVAL)
         table = DeadLetterTable(session)
+        await self._store_requests(table)
         summary = await self._read_summary(table)
         if not self.observers:
             return
@@ -197,6 +204,11 @@ class Monitor:
         if self._full is None or self._full.take():
             self._full = self._full or Reminder()
             logger.error("%s", error)
+
+    async def _store_requests(self, table: DeadLetterTable) -> None:
+        for head in list(self._requested):
+            if await table.repeat_request(head):
+                self._requested.discard(head)
 
     async def _read_summary(self, table: DeadLetterTable) -> Summary:
         summary = await table.summary()
