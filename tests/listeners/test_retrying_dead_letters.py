@@ -3,6 +3,7 @@
 import logging
 from functools import partial
 from itertools import pairwise
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -14,7 +15,10 @@ from trio_extreme import (
     ALL,
     ANY,
     START,
+    Acl,
+    Credentials,
     DeadLetter,
+    DefaultAcl,
     GroupListener,
     NewEvent,
     OperationTimedOut,
@@ -25,12 +29,13 @@ from trio_extreme import (
     Skip,
     SqliteCheckpoints,
     StreamMetadata,
+    StreamNotFound,
     open_connection,
     run_listeners,
 )
 from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable
 from trio_extreme.checkpoints.threads import run_inline
-from trio_extreme.embedded import open_cluster, open_node
+from trio_extreme.embedded import User, open_cluster, open_node
 from trio_extreme.listeners.dead_letters import monitor
 
 A, B, C = "account-a", "account-b", "account-c"
@@ -304,6 +309,47 @@ async def test_a_stream_that_is_too_short_confirms_it_only_with_a_truncation(ban
     await conn.set_metadata(A, StreamMetadata(truncate_before=truncate_before))
     await run_for(bank.listener(stream="links"), 0.5)
     (entry,) = await listener.dead_letters()
+    assert (entry.is_gone, entry.error) == (is_gone, "NameError" if is_gone else "ServerBehind")
+
+
+@pytest.mark.parametrize(
+    ("version", "situation", "is_gone"),
+    [
+        ("4.1.1", "deleted", True),
+        ("26.1", "deleted", True),
+        ("4.1.1", "too short", False),
+        ("26.1", "too short", False),
+        ("4.1.1", "deleted earlier", False),
+        ("26.1", "missing on a follower", False),
+    ],
+)
+@pytest.mark.usefixtures("autojump_clock")
+async def test_an_event_is_found_to_be_gone_without_the_permission_to_read_metadata(
+    path, version, situation, is_gone, monkeypatch
+):
+    def read_on_follower(stream, **options):
+        return read_stream(stream if options["require_master"] else "missing", **options)
+
+    async with (
+        open_node(port=None, version=version, users={"app": User("secret")}) as node,
+        open_connection(node.settings, connect=node.connect) as conn,
+    ):
+        await conn.set_default_acl(DefaultAcl(user_streams=Acl(read_metadata=())))
+        bank = bank_on(conn, path)
+        await bank.write("a", rounds=1)
+        listener = await bad_deploy(bank, stream=A)
+        if situation in ("too short", "deleted earlier"):
+            bank.query(f"UPDATE {TABLE} SET event_number = 1")  # noqa: S608 - a constant
+        if situation.startswith("deleted"):
+            await conn.delete_stream(A, expected=ANY)
+        else:
+            monkeypatch.setattr(conn, "read_event", AsyncMock(side_effect=StreamNotFound(A)))
+        if situation == "missing on a follower":
+            read_stream = conn.read_stream
+            monkeypatch.setattr(conn, "read_stream", read_on_follower)
+            monkeypatch.setattr(conn, "last_number", AsyncMock(return_value=None))
+        await run_for(bank.listener(stream=A, credentials=Credentials("app", "secret")), 0.5)
+        (entry,) = await listener.dead_letters()
     assert (entry.is_gone, entry.error) == (is_gone, "NameError" if is_gone else "ServerBehind")
 
 

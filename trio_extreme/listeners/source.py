@@ -11,7 +11,7 @@ import trio
 
 from trio_extreme.checkpoints.texts import BEFORE_FIRST
 from trio_extreme.client.connection import Connection
-from trio_extreme.errors import EventNotFound, InvalidArgument, StreamDeleted, StreamNotFound, refuse
+from trio_extreme.errors import AccessDenied, EventNotFound, InvalidArgument, StreamDeleted, StreamNotFound, refuse
 from trio_extreme.listeners.handlers import STOP
 from trio_extreme.listeners.missing_projections import expecting_stream
 from trio_extreme.listeners.retry_logging import Outage, logger
@@ -190,9 +190,41 @@ class Source:
         """Return whether a stream has reached an event number, or has a tombstone or a truncation that covers it."""
         try:
             last = await self.conn.last_number(stream, credentials=self._credentials)
-            return (last is not None and last >= number) or await self.first_untruncated(stream) > number
+            if last is not None and last >= number:
+                return True
+            try:
+                return await self.first_untruncated(stream) > number
+            except AccessDenied:
+                return await self._was_deleted_after(stream, number)
         except StreamDeleted:
             return True
+
+    async def _was_deleted_after(self, stream: str, number: int) -> bool:
+        """Return whether a stream was soft-deleted after it reached a number, for a user who cannot read metadata."""
+        if (missing := await self._find_missing(stream, require_master=False)) is None:
+            return False
+        if missing.last_number is not None:
+            return missing.last_number >= number
+        # Over gRPC, a deleted stream looks like one that never existed. The server is not empty, because it has the ACL
+        # that denies the metadata. It may be a follower that lags, so the leader must confirm.
+        return await self._find_missing(stream, require_master=True) is not None
+
+    async def _find_missing(self, stream: str, *, require_master: bool) -> StreamNotFound | None:
+        """Return the error with which a read reports that a stream is missing, or None if the stream exists."""
+        reader = self.conn.read_stream(
+            stream,
+            backwards=True,
+            count=1,
+            resolve_links=False,
+            require_master=require_master,
+            credentials=self._credentials,
+        )
+        try:
+            async for _ in reader:
+                pass
+        except StreamNotFound as error:
+            return error
+        return None
 
     async def first_untruncated(self, stream: str) -> int:
         metadata = await self.conn.get_metadata(stream, credentials=self._credentials)
