@@ -160,6 +160,26 @@ async def test_the_block_begins_while_a_retry_hangs(bank):
             await trio.sleep(0.5)
 
 
+@pytest.mark.parametrize(("bad", "expected"), [(set(), "a0 b0 a1 b1"), ({(A, 0)}, "b0 b1")])
+async def test_settle_waits_for_the_retries_after_a_start(bank, bad, expected):
+    await bank.write("ab", rounds=2)
+    await bad_deploy(bank)
+    bank.bad = bad
+    with trio.fail_after(10):
+        async with run_listeners(bank.listener(slowly(bank, 0.4))) as listeners:
+            await listeners.settle()
+            assert " ".join(turns(bank)) == expected
+
+
+async def test_settle_does_not_wait_for_the_retries_of_a_paused_listener(bank):
+    await bank.write("a")
+    await bad_deploy(bank, stream=A)
+    with trio.fail_after(10):
+        async with run_listeners(bank.listener(stream=A, paused=True)) as listeners:
+            await listeners.settle()
+    assert turns(bank) == []
+
+
 async def test_a_cancelled_retry_counts_as_an_event_that_may_be_repeated(bank, caplog):
     await bank.write("a")
     await bad_deploy(bank)

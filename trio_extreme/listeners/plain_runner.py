@@ -328,6 +328,11 @@ class PlainRunner(Runner):
 
     # --- the dead letters
 
+    @property
+    def is_retrying_inherited(self) -> bool:
+        is_handling = self.current.is_catching_up or self.current.is_live
+        return is_handling and self._queues is not None and self._queues.has_inherited
+
     def _find_session(self) -> Session | None:
         """Return the listener's own connection to its store, or None if the store cannot have dead letters."""
         store = self.monitor.store

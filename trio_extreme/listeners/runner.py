@@ -82,6 +82,11 @@ class Runner(ABC):
             self.neighbours = None
             self.grace = inf
 
+    @property
+    def is_retrying_inherited(self) -> bool:
+        """True while a listener without partitions retries the dead letters that it has found at its start."""
+        return False
+
     def _note_error(self, error: Exception) -> None:
         self.current.note_error(error)
 

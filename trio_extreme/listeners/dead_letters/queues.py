@@ -135,6 +135,11 @@ class KeyQueues:
             return due
         return max(due, trio.current_time() + FIRST_DELAY)
 
+    @property
+    def has_inherited(self) -> bool:
+        """True while a key that was found at a start or a takeover has neither drained nor failed."""
+        return any(key.is_inherited for key in self._schedule.keys.values())
+
     def count_unfinished(self) -> int:
         return 0 if self._unfinished is None else 1
 

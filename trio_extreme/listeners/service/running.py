@@ -24,6 +24,9 @@ from trio_extreme.listeners.service.publishing import watch_and_publish
 from trio_extreme.listeners.source import has_server
 from trio_extreme.net.nursery import open_plain_nursery
 
+_SETTLE_INTERVAL = 0.02
+"""Seconds between two checks of whether the retries after a start have ended."""
+
 
 class RunningListeners:
     """The object that `run_listeners` yields. Its properties can be read from any thread."""
@@ -78,6 +81,9 @@ class RunningListeners:
         the server's projections to write their links.
         """
         listeners = [member.listener for member in self._members if isinstance(member.listener, Listener)]
+        # These retries come first, because their handlers may append events.
+        while any(each._runner.is_retrying_inherited for each in listeners):  # noqa: ASYNC110 - they end in many ways
+            await trio.sleep(_SETTLE_INTERVAL)
         handled = None
         while (ends := [await each._source.find_end("settle()") for each in listeners]) != handled:
             for listener, end in zip(listeners, ends, strict=True):
