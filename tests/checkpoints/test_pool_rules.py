@@ -473,7 +473,18 @@ async def test_the_end_of_a_reservation_lets_a_waiting_transaction_begin():
 
 
 @pytest.mark.parametrize(
-    ("size", "limit", "slots"), [(8, 16, [2, 0]), (None, 16, [4, 4]), (20, 8, [2, 2]), (1, 1, [1, 0])]
+    ("size", "limit", "slots"),
+    [
+        (8, 16, [2, 0]),
+        (None, 16, [4, 4]),
+        (20, 8, [2, 2]),
+        (1, 1, [1, 0]),
+        # There is a second slot if it leaves a connection for new events.
+        (None, 4, [2, 2]),
+        (None, 2, [1, 1]),
+        (3, 16, [2, 0]),
+        (2, 16, [1, 0]),
+    ],
 )
 async def test_retries_get_a_quarter_of_the_pool_and_of_their_listener(size, limit, slots):
     async def retry(user, granted):

@@ -498,3 +498,21 @@ async def test_keys_that_have_failed_get_a_quarter_of_the_pool(bank, dsn):
         await until(lambda: len(hanging) >= 2)
         await trio.sleep(1.5)
         assert len(hanging) == 2
+
+
+async def test_one_slow_retry_does_not_hold_up_the_retries_of_other_partitions(bank):
+    async def handle(event, db):
+        if event.stream == A and bank.failures:
+            has_begun.set()
+            await trio.sleep_forever()
+        await bank.book(event, db)
+
+    has_begun = trio.Event()
+    bank.bad = {(A, 0), ("account-b", 0)}
+    await bank.write("a", rounds=1)
+    async with running(bank.listener(handle, partitions=16, concurrency=4)):
+        await has_begun.wait()
+        await bank.write("b", rounds=1)
+        await until(lambda: len(bank.failures) >= 2)
+        bank.bad.clear()
+        await until(lambda: bank.booked() == {"account-b": [0]})

@@ -274,6 +274,12 @@ class Borrower:
     def try_retry_slot(self) -> Iterator[bool]:
         """Yield whether the current task may retry a dead letter that will probably fail. This never waits."""
         limiters = (self._retry_slots, self._pool.retry_slots)
+        fewest = 2
+        for each, limit in zip(limiters, (self.limit, self._pool.size + self._pool._room), strict=True):
+            # With a single slot, one slow retry would hold up all others. New events must keep a connection, and the
+            # pool's room varies, so the second slot is decided here.
+            if each.total_tokens <= fewest:
+                each.total_tokens = fewest if limit > fewest else 1
         if not all(each.available_tokens for each in limiters):
             yield False
             return
