@@ -1,7 +1,6 @@
 """Just after an append has recreated a soft-deleted stream, servers say that it is missing, and may skip pushes."""
 
 from functools import partial
-from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -16,10 +15,8 @@ from tests.support.listening import Seen, listen, running
 from trio_extreme import (
     ANY,
     NO_STREAM,
-    AccessDenied,
     CaughtUp,
     CheckpointBeyondEnd,
-    HistoryIncomplete,
     InvalidArgument,
     SqliteCheckpoints,
     StreamMetadata,
@@ -28,7 +25,6 @@ from trio_extreme import (
     open_connection,
     open_copier,
 )
-from trio_extreme.client.probing import ask_last_number
 from trio_extreme.embedded import open_node
 from trio_extreme.operations.reading import RECREATION_TIMEOUT
 from trio_extreme.reading.catch_up import GAP_TIMEOUT
