@@ -281,11 +281,14 @@ async def test_statements_that_a_pipeline_cannot_run_work_as_with_execute(shop):
             for _ in range(7):
                 db.defer("SELECT * FROM changing WHERE %s", [True])
             db.defer("DROP TABLE changing")
+        for parameters in (), {"unused": 1}, ():
+            db.defer("INSERT INTO notes VALUES ('%%')", parameters)
         for value in None, 2**40, "5":
             db.defer(shop.note, [value])
 
     status = await shop.handle_all(1, handle)
-    assert (shop.notes(), status.errors) == (["1%", "2", "1%", "2", *["3%"] * 3, "4", None, str(2**40), "5"], 0)
+    assert shop.notes() == ["1%", "2", "1%", "2", *["3%"] * 3, "4", "%%", "%", "%%", None, str(2**40), "5"]
+    assert status.errors == 0
 
 
 @in_shops(stores=["postgres"])

@@ -15,6 +15,7 @@ from tests.checkpoints.own_stores import in_shops, shop
 from tests.faces.using import AIO, until
 from tests.support.postgres import query
 from trio_extreme import STOP, CheckpointError, EventTypes, NewEvent, Park, Skip, SqliteTransaction, blocking
+from trio_extreme.checkpoints.sql.loan import Loan
 from trio_extreme.faces.calls import Callback
 
 __all__ = ["shop"]
@@ -143,12 +144,16 @@ async def test_upcasters_stay_in_the_trio_thread_and_a_bad_event_fails_in_its_tu
 
 @in_shops(FACES, ["sqlite"])
 async def test_an_upcaster_sees_what_earlier_handlers_have_done(shop):
+    def upcast(data):
+        assert threading.current_thread().name == TRIO_THREAD
+        return {"item": f"after {handled[-1]}"}
+
     async def handle(event, db):
         handled.append(event.body.item)
 
     handled = []
     types = EventTypes()
-    types.add(Placed, older={"Ordered": lambda _: {"item": f"after {handled[-1]}"}})
+    types.add(Placed, older={"Ordered": upcast})
     handlers = shop.face.module.Handlers(types)
     handlers.on(Placed)(shop.face.function(handle))
     events = [types.encode(Placed("tea")), NewEvent("Ordered"), NewEvent("Ordered"), types.encode(Placed("jam"))]
@@ -403,3 +408,11 @@ async def test_a_loop_that_cannot_watch_sockets_works(shop, monkeypatch):
         return STOP
 
     await shop.run_to_end(1, handle)
+
+
+async def test_a_connection_is_not_lent_while_a_task_of_the_store_uses_it():
+    loan = Loan()
+    lock = trio.Lock()
+    async with lock:
+        assert (loan.try_begin(lock), loan.is_lent) == (False, False)
+    assert (loan.try_begin(lock), loan.is_lent) == (True, True)
