@@ -16,6 +16,7 @@ from psycopg.types.json import Jsonb
 
 from tests.checkpoints.own_stores import SETUP, in_shops, shop
 from tests.faces.using import until
+from tests.support.helpers import new_events
 from tests.support.postgres import query
 from trio_extreme import (
     ALL,
@@ -488,7 +489,9 @@ async def test_a_listener_to_the_log_leaves_out_its_own_parked_links(shop):
     # A second run gets the link in one batch with other events.
     shop.model.query("DELETE FROM trio_extreme_checkpoints")
     shop.model.query("DELETE FROM seen")
-    async with shop.running(shop.handlers(handle), **options) as listener:
+    handlers = shop.face.module.Handlers()
+    handlers.on(new_events(1)[0].type, "$>")(shop.face.function(handle))
+    async with shop.running(handlers, **options) as listener:
         await shop.face.do(listener.reached(shop.append(1)))
     assert (shop.model.rows(), streams) == ([0, 2, 3, 4], {"people"})
 

@@ -1,11 +1,14 @@
 """A handler's other connections are managed as between two requests."""
 
+import subprocess
+import sys
 from contextlib import nullcontext, suppress
 from time import monotonic, sleep
 
 import pytest
 
 from tests.checkpoints.drivers import each_driver, inserting
+from tests.checkpoints.models import ROOT
 from tests.checkpoints.test_drivers import LOCKS, OTHERS, PARK, settings, shop, start
 from tests.faces.using import wait_until
 from trio_extreme import STOP, CheckpointError, blocking
@@ -157,6 +160,46 @@ def test_the_next_event_does_not_inherit_the_session_of_a_second_alias(driver, s
     shop.append(4)
     start(handle, partitions=partitions).until_at(3)
     assert paths == {'"$user", public'}
+
+
+WITH_RECEIVER = """
+import sys
+
+from django.db import connections
+from django.db.backends.signals import connection_created
+
+from tests.checkpoints.drivers import Django
+from trio_extreme import STOP, NewEvent, blocking
+from trio_extreme.testing import serve_event_store
+
+
+def choose_tenant(connection, **_):
+    if connection.alias == second:
+        connection.cursor().execute(f"SET search_path = {tenants[-1]}")
+
+
+def handle(event, db):
+    tenants.append(event.type)
+    with connections[second].cursor() as cursor:
+        cursor.execute("SELECT current_setting FROM public.path")
+        print(*cursor.fetchone())
+    return STOP if event.number == 2 else None
+
+
+tenants = []
+second = Django().alias(sys.argv[1])
+connection_created.connect(choose_tenant)
+with serve_event_store() as server, blocking.open_connection(server.settings) as conn:
+    conn.append("people", [NewEvent(name) for name in "aba"])
+    blocking.Listener(conn, "people", handle, checkpoints=Django().store(sys.argv[1])).run()
+"""
+
+
+def test_a_session_that_an_earlier_receiver_has_changed_is_not_reused(driver, shop, dsn):
+    shop.query("CREATE VIEW path AS SELECT current_setting('search_path')")
+    # In this process, the store's own receiver has been registered already.
+    output = subprocess.check_output([sys.executable, "-c", WITH_RECEIVER, dsn], cwd=ROOT, text=True, timeout=60)
+    assert output.split() == ["a", "b", "a"]
 
 
 def test_an_idle_listener_closes_the_connection_of_a_second_alias(driver, start, shop, dsn):

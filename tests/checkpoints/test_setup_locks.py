@@ -118,8 +118,18 @@ async def test_the_programs_own_lock_timeout_is_still_reported(dsn, reader, opti
         await PostgresCheckpoints(dsn + options, setup=setup).load("people")
 
 
-async def test_a_setup_that_catches_all_errors_skips_no_statement(dsn, reader):
-    setup = f"DO $$ BEGIN {ALTER}; EXCEPTION WHEN OTHERS THEN NULL; END $$"
+@pytest.mark.parametrize(
+    "setup",
+    [
+        f"DO $$ BEGIN {ALTER}; EXCEPTION WHEN OTHERS THEN NULL; END $$",
+        f"DO $$ BEGIN {ALTER}; EXCEPTION WHEN SQLSTATE '55P03' THEN NULL; END $$",
+        "SELECT public.migrate()",
+        "DO $$ BEGIN PERFORM migrate(); END $$",
+    ],
+)
+async def test_a_setup_that_catches_all_errors_skips_no_statement(dsn, reader, setup):
+    body = f"BEGIN {ALTER}; EXCEPTION WHEN OTHERS THEN NULL; END"
+    query(dsn, f"CREATE FUNCTION migrate() RETURNS void AS $$ {body} $$ LANGUAGE plpgsql")
     async with connecting(PostgresCheckpoints(dsn, setup=setup)):
         await until(partial(query, dsn, WAITING))
         await trio.sleep(0.4)

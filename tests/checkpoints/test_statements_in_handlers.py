@@ -164,6 +164,46 @@ async def test_an_upcaster_sees_what_earlier_handlers_have_done(shop):
 
 
 @in_shops(FACES, ["sqlite"])
+async def test_bodies_are_validated_in_the_trio_thread(shop):
+    @dataclass
+    class Checked:
+        item: str
+
+        def __post_init__(self):
+            threads.append(threading.current_thread().name)
+
+    async def handle(event, db):
+        db.defer(shop.note, [event.body.item])
+
+    threads = []
+    handlers = shop.face.module.Handlers()
+    handlers.on(Checked)(shop.face.function(handle))
+    bodies = [{"item": "tea"}, {"item": "jam"}, {}, {"item": "oil"}]
+    written = shop.append([NewEvent.json("Checked", body) for body in bodies])
+    async with shop.running(handlers, batch=500, on_error=Park("parked")) as listener:
+        await shop.face.do(listener.reached(written))
+    assert (shop.notes(), shop.parked(), set(threads)) == (["tea", "jam", "oil"], [2], {TRIO_THREAD})
+
+
+@in_shops(["blocking"], ["sqlite"])
+async def test_a_patched_run_sees_every_statement(shop, monkeypatch):
+    async def count(db, *args):
+        calls.append(args)
+        return await run(db, *args)
+
+    async def handle(event, db):
+        db.execute("SELECT 1")
+        db.execute("SELECT 2")
+        assert db.fetchall("SELECT 3") == [(3,)]
+
+    calls = []
+    run = SqliteTransaction.run
+    monkeypatch.setattr(SqliteTransaction, "run", count)
+    await shop.handle_all(1, handle)
+    assert len(calls) == 3
+
+
+@in_shops(FACES, ["sqlite"])
 async def test_a_function_that_a_handler_registers_gets_the_rest_of_the_batch(shop):
     async def enable(event, db):
         handlers.on("Used")(shop.face.function(use))

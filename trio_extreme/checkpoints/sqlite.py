@@ -52,7 +52,7 @@ class SqliteTransaction(SqlTransaction):
 
     async def execute(self, sql: str, parameters: Sequence[Any] | Mapping[str, Any] = ()) -> int:
         """Execute a statement. Return the number of changed rows, or -1 if it is not a statement that changes rows."""
-        return await self._run(self._counting(sql, parameters))
+        return await self.run(self._counting(sql, parameters))
 
     async def executemany(self, sql: str, rows: Iterable[Sequence[Any] | Mapping[str, Any]]) -> int:
         """Execute a statement once for each item of `rows`. Return the total number of changed rows."""
@@ -61,7 +61,7 @@ class SqliteTransaction(SqlTransaction):
 
     async def fetchall(self, sql: str, parameters: Sequence[Any] | Mapping[str, Any] = ()) -> list[tuple[Any, ...]]:
         """Execute a query and return its rows. The query sees the transaction's uncommitted changes."""
-        return await self._run(self._fetching(sql, parameters))
+        return await self.run(self._fetching(sql, parameters))
 
     def _counting(self, sql: str, parameters: Any) -> Callable[[Any], int]:
         return partial(_with_cursor, statement=lambda cursor: cursor.execute(sql, parameters).rowcount)

@@ -25,6 +25,7 @@ _ORIGINALS = (
     PostgresTransaction.fetchall,
     SqliteTransaction.execute,
     SqliteTransaction.fetchall,
+    SqliteTransaction.run,
 )
 """A method that a program has patched, as to record statements, has to be called, and expects to run on Trio."""
 
@@ -44,13 +45,13 @@ class Transacting(Face):
 
     async def _own_execute(self, sql: str, parameters: Any = ()) -> Any:
         transaction = self._bound[1]
-        if type(transaction).execute not in _ORIGINALS:
+        if type(transaction).execute not in _ORIGINALS or type(transaction).run not in _ORIGINALS:
             return await self._call_async("execute", (sql, parameters), {})
         return await self._run(transaction._counting(sql, parameters))
 
     async def _own_fetchall(self, sql: str, parameters: Any = ()) -> Any:
         transaction = self._bound[1]
-        if type(transaction).fetchall not in _ORIGINALS:
+        if type(transaction).fetchall not in _ORIGINALS or type(transaction).run not in _ORIGINALS:
             return await self._call_async("fetchall", (sql, parameters), {})
         return await self._run(transaction._fetching(sql, parameters))
 

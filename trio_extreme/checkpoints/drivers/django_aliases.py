@@ -52,6 +52,9 @@ def _watch_new_connection(connection: Any, **_: object) -> None:
 
 
 connection_created.connect(_watch_new_connection)
+# The watch has to see the statements of the program's own receivers, so it has to be the first receiver.
+with connection_created.lock:
+    connection_created.receivers.insert(0, connection_created.receivers.pop())
 
 
 def _stop_watching(wrapper: Any) -> None:

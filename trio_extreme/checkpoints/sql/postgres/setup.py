@@ -37,7 +37,14 @@ _OF_ROWS = re.compile(r"(insert|update|delete|merge)\b", re.IGNORECASE)
 _ALTER = re.compile(r"alter\s+table\b", re.IGNORECASE)
 _REVERSIBLE = re.compile(r"\b(drop|rename|disable|no\s+force)\b", re.IGNORECASE)
 _PREAMBLE = re.compile(r"(begin|start|set|select\s+set_config)\b", re.IGNORECASE)
-_HANDLES_LOCKS = re.compile(r"\b(nowait|(when|or)\s+(others|lock_not_available))\b", re.IGNORECASE)
+_HANDLES_LOCKS = re.compile(
+    r"""
+    \b(nowait|(when|or)\s+(others|lock_not_available)|55P03)\b
+    # A routine that is defined elsewhere may do the same.
+    | \b(call|(select|perform)(\s+\*\s+from)?)\s+(?!(set_config|count|exists)\b)[\w."]+\s*\(
+    """,
+    re.IGNORECASE | re.VERBOSE,
+)
 
 
 class SetupBlocked(DatabaseUnavailable):
