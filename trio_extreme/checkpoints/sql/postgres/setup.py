@@ -40,8 +40,8 @@ _PREAMBLE = re.compile(r"(begin|start|set|select\s+set_config)\b", re.IGNORECASE
 _HANDLES_LOCKS = re.compile(
     r"""
     \b(nowait|(when|or)\s+(others|lock_not_available)|55P03)\b
-    # A routine that is defined elsewhere may do the same.
-    | \b(call|(select|perform)(\s+\*\s+from)?)\s+(?!(set_config|count|exists)\b)[\w."]+\s*\(
+    # A routine that is defined elsewhere may do the same, unless it is a common one of PostgreSQL.
+    | \b(call|(select|perform)(\s+\*\s+from)?)\s+(?!(set_config|count|exists|nextval|setval|pg_\w+)\b)[\w."]+\s*\(
     """,
     re.IGNORECASE | re.VERBOSE,
 )
