@@ -129,7 +129,7 @@ class SqliteCheckpoints(SqlCheckpoints[SqliteTransaction]):
                 done = await work(db)
                 if not done:
                     raise RollBack
-        return done
+        return done  # noqa: ASYNC910 - the transaction waits for its thread
 
     @asynccontextmanager
     async def _open(self, name: str) -> AsyncIterator[Session]:

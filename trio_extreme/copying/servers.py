@@ -189,7 +189,7 @@ class Server(Source):
             require_master=self._master,
         )
         try:
-            return await self._settled(stream, read) or ()
+            return await self._settled(stream, read) or ()  # pyright: ignore[reportArgumentType]
         except (StreamDeleted, InvalidArgument):
             # Links can name streams and numbers that cannot be read, and `$all` has metadata but no events.
             return ()
@@ -223,15 +223,14 @@ class Server(Source):
     async def last_event(self, stream: str) -> Event | None:
         read = partial(retry, self.conn.read_event, stream, END, resolve_links=False, require_master=self._master)
         try:
-            return await self._settled(stream, read)
+            return await self._settled(stream, read)  # pyright: ignore[reportArgumentType]
         except EventNotFound:
             return None
 
     async def last_number(self, stream: str) -> int | None:
+        read = partial(retry, self.conn.last_number, stream, require_master=self._master)
         try:
-            return await self._settled(
-                stream, partial(retry, self.conn.last_number, stream, require_master=self._master)
-            )
+            return await self._settled(stream, read)  # pyright: ignore[reportArgumentType]
         except (StreamDeleted, InvalidArgument):
             return None
 

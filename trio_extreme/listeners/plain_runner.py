@@ -99,7 +99,7 @@ class PlainRunner(Runner):
         # True while the listener gives up its lock, or stays without it, because it has lost the server.
         self._is_cut_off = False
         self._has_reported_new_name = False
-        self.current = run
+        self.current = run  # pyright: ignore[reportIncompatibleVariableOverride]
 
     @property
     def status(self) -> ListenerStatus:

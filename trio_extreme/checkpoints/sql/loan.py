@@ -29,12 +29,15 @@ class Borrower(Protocol):
     @property
     def may_block(self) -> bool:
         """Whether a statement that cannot be interrupted may run here."""
+        ...
 
     async def until_readable(self, sock: socket.socket) -> bool:
         """Wait for data. Return False if Trio's thread has to do the waiting instead."""
+        ...
 
     async def in_trio(self, function: Callable[[], Awaitable[T]], interruption: BaseException | None = None) -> T:
         """Await a function in Trio's thread. With `interruption`, cancel the function at once, and raise that."""
+        ...
 
 
 class Loan:
