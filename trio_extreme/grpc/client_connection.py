@@ -20,18 +20,10 @@ from trio_extreme.grpc import frames
 from trio_extreme.grpc.calls import CallCut, CallNotProcessed, ChannelLost, NoHttp2
 from trio_extreme.grpc.client_call import ClientCall
 from trio_extreme.grpc.frames import HEAD, MAX_31_BITS, MAX_PAYLOAD, NUMBER, BrokenRule, ErrorCode, frame
-from trio_extreme.grpc.header_blocks import HeaderDecoder
-from trio_extreme.model.extras import is_installed
+from trio_extreme.grpc.header_blocks import HeaderDecoder, HeaderError
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.transport import READ_SIZE, TCP_PORT_HINT, write_at_once
 from trio_extreme.wire.commands import Command
-
-try:
-    import hpack
-except ImportError as error:
-    if is_installed("hpack"):
-        raise
-    raise ImportError("gRPC needs the package h2: pip install h2") from error
 
 BATCH_SIZE = 65_536
 """Bytes that are joined into one send. As many are followed by a ping, whose answer shows that an upload arrives."""
@@ -358,7 +350,7 @@ class ClientConnection:
             self._lose("the peer closed the connection")
         except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
             self._lose(f"the connection broke: {error.__cause__ or error}")
-        except (BrokenRule, struct.error, hpack.HPACKError) as error:
+        except (BrokenRule, struct.error, HeaderError) as error:
             self._fail(ChannelLost(f"the peer broke the rules of HTTP/2: {error}"))
         except ChannelLost as error:
             self._fail(error)

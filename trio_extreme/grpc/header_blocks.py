@@ -4,7 +4,16 @@ from __future__ import annotations
 
 import re
 
-import hpack
+from trio_extreme.model.extras import is_installed
+
+try:
+    import hpack
+except ImportError as error:
+    if is_installed("hpack"):
+        raise
+    raise ImportError("gRPC needs the package h2: pip install h2") from error
+
+HeaderError = hpack.HPACKError
 
 _ONLY_INDEXED = re.compile(rb"[\x80-\xfe]{1,16}")
 """A block in which each byte refers to an entry of HPACK's tables. Such a block does not change the tables."""
@@ -20,7 +29,7 @@ class HeaderDecoder:
         self._known: dict[bytes, dict[str, str]] = {}
 
     def decode(self, block: bytes) -> dict[str, str]:
-        """Return the fields of a block. Raises `hpack.HPACKError`."""
+        """Return the fields of a block. Raises `HeaderError`."""
         headers = self._known.get(block)
         if headers is not None:
             return headers.copy()
