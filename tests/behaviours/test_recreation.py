@@ -160,6 +160,8 @@ async def test_events_that_were_hidden_for_longer_than_usual_come_before_a_pushe
     await conn.append(STREAM, new_events(3))
     async with conn.subscribe(STREAM) as events:
         assert await take_items(events, 2) == [StreamMissing(STREAM), CaughtUp()]
+        # The server pushes the next events only if it has begun to follow the stream by then.
+        await trio.sleep(0.01)
         await conn.append(STREAM, new_events(2))
         assert await take(events, 5) == [1, 2, 3, 4, 5]
 
