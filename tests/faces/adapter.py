@@ -94,6 +94,8 @@ class InFace:
 
     def __init__(self, adapter, function):
         self._adapter, self._function = adapter, function
+        # Messages name the function that a wrapper stands for.
+        self.__wrapped__ = function
         with suppress(ValueError):
             self.__signature__ = inspect.signature(function, follow_wrapped=False)
 
