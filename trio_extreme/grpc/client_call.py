@@ -73,6 +73,8 @@ class ClientCall:
         self.window = window
         #: Called when messages have arrived, when the call has ended, and when it begins to retire. It must not wait.
         self.on_receive: Callable[[], object] | None = None
+        #: Called when any bytes have arrived, unless they end the call. It must not wait.
+        self.on_progress: Callable[[], object] | None = None
         #: Sees the error before the owner does. If it returns True, the call stays open until it calls `finish`.
         self.screen: Callable[[ClientCall, CallError], bool] | None = None
         #: True once nothing more will arrive. Messages may still wait to be taken.
@@ -231,6 +233,8 @@ class ClientCall:
             return
         had = len(self._messages)
         error = self._cut_messages()
+        if self.on_progress is not None and self.bytes_received and not self.received_end:
+            self.on_progress()
         if error is not None:
             self.finish(error)
         elif self.received_end:
@@ -261,6 +265,7 @@ class ClientCall:
         self.notify()
         # It usually refers to the owner, which refers to this call.
         self.on_receive = None
+        self.on_progress = None
 
     def notify(self) -> None:
         if self._arrival is not None:

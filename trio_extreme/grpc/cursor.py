@@ -59,6 +59,8 @@ class OpenRead(ABC):
         }
         #: Where the next page begins.
         self.start: Any = operation.start
+        #: True for a read of one event without a reader. It has no partial page to return, so it needs no timer.
+        self.is_single = operation.cursor is None and operation.count == 1
         self.bodies: list[bytes] = []
         self._size = 0
         #: True if no event follows those that have arrived.
@@ -175,6 +177,8 @@ class OpenRead(ABC):
         message = streams.ReadReq(options=self._options | where | {"count": min(limit, MAX_NUMBER)})
         self._call = exchange.call("Streams/Read", message, leader=self._leader)
         exchange.release(self._call)
+        if self.is_single:
+            self._call.on_progress = exchange.extend_attempt
         self._limit, self._received, self._is_stale, self._waits_since = limit, 0, False, 0
 
     def _add(self, messages: list[bytes]) -> None:

@@ -287,6 +287,9 @@ async def _wait_for_page(
         await read.prepare(exchange, count, max_bytes, left)
         if exchange.session.channel.is_congested and read.call is not None and not read.call.stream_id:
             await exchange.wait_for_stream(read.call)
+        if read.is_single:
+            await read.fill(exchange, count, max_bytes, left)
+            return count, MAX_NUMBER
         received = read.bytes_received
         with trio.move_on_after(patience) as waiting:
             await read.fill(exchange, count, max_bytes, left)
