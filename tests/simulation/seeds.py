@@ -41,7 +41,7 @@ FOUND_BY = {
     "empty_append_sent_as_it_is": 8,
     "empty_transaction_committed": 11,
     "scavenged_start_trusted": 51,
-    "scavenged_start_trusted_with_a_filter": 125,
+    "scavenged_start_trusted_with_a_filter": 220,
     "end_of_index_believed": 0,
     "caught_up_with_index_believed": 5,
     "read_back_from_inside_a_transaction": 5,
