@@ -382,6 +382,7 @@ async def test_the_tasks_or_threads_of_a_handler_take_turns(shop):
 async def test_another_thread_waits_for_the_statement_of_the_handler(shop):
     def wait_for_other():
         others.append(shop.face.start(note(kept[0])))
+        # The other thread would overtake this statement meanwhile, if it could.
         time.sleep(0.1)
         log.append("handler")
         return 0
@@ -435,6 +436,7 @@ async def test_a_task_that_times_out_behind_the_handler_does_not_cancel_its_stat
 @in_shops(["aio"], ["postgres"])
 async def test_a_loop_that_cannot_watch_sockets_works(shop, monkeypatch):
     def unsupported(*_):
+        """Behave like the default loop of Windows."""
         raise NotImplementedError
 
     async def handle(event, db):

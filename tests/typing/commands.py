@@ -85,6 +85,7 @@ async def work_flow(conn: Connection, accounts: Aggregates[Account, Deposited | 
     assert_type((total.state, account.state), tuple[int, Account])
     of_union: EventTypes[Deposited | Withdrawn] = EventTypes(Deposited | Withdrawn)
     assert_type(of_union.decode(event), Deposited | Withdrawn | None)
+    # With the annotation, mypy must still reject an `evolve` that lacks a member of the union.
     Aggregates(conn, of_union, initial=Account, evolve=forgets_a_type)  # type: ignore[arg-type]
     assert_type(recorded("Deposited", Deposited(total.state)), TypedEvent[Deposited])
     await accounts.decide_with("a", [(accounts, "b")], takes_another_state)  # type: ignore[arg-type]

@@ -92,7 +92,7 @@ class _Files:
         self.paths = [Path(name).absolute() if name else None for name in (ca_file, cert_file, key_file)]
         self.digests = self.read_digests()
         self.replacement: ssl.SSLContext | None = None
-        #: What the program has added to the first context, in order.
+        #: The program's calls on the first context, in order.
         self.calls: list[_Call] = []
 
     def read_digests(self) -> list[bytes | None]:

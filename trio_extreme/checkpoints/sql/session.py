@@ -152,11 +152,11 @@ class SqlTransaction(Access):
         return await self._open_session().run_for_handler(function)
 
     def _counting(self, sql: str, parameters: Any) -> Callable[[Any], int]:
-        """Return the function of the connection that does the work of `execute`."""
+        """Return the function of the connection that does the work of `execute`. Each store has its own."""
         raise NotImplementedError
 
     def _fetching(self, sql: str, parameters: Any) -> Callable[[Any], list[tuple[Any, ...]]]:
-        """Return the function of the connection that does the work of `fetchall`."""
+        """Return the function of the connection that does the work of `fetchall`. Each store has its own."""
         raise NotImplementedError
 
 
@@ -373,6 +373,7 @@ class Session(ABC):
 
     def _send(self, statements: list[Deferred]) -> None:
         """Run deferred statements in order, and name the statement in an error."""
+        # It is not abstract, because the sessions of SQLAlchemy and Django have no `defer`.
         raise NotImplementedError
 
     def _begin_once(self) -> None:

@@ -1,7 +1,8 @@
 """The session of `PostgresCheckpoints`. It runs a transaction of single statements without a thread.
 
 Changing threads twice costs more than a short statement. So Trio takes the steps of private generators of psycopg. If
-a version lacks one, each statement gets a thread.
+a version lacks one, each statement gets a thread. A handler of `aio` or `blocking` takes the steps itself if it can
+borrow the connection, and several deferred statements share one pipeline in a thread.
 
 After a cancellation, a thread takes the remaining steps. So the steps themselves note a beginning or a commit.
 """

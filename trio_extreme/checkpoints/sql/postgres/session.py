@@ -78,7 +78,7 @@ class PostgresSession(DriverSession):
     ) -> None:
         super().__init__(name, store, connection, memory, is_concurrent=is_concurrent)
         self.heartbeat = Heartbeat(connection)
-        #: Seconds for which `setup` may wait for a lock in `prepared`.
+        #: Returns the seconds for which `setup` may wait for a lock in `prepared`.
         self.choose_lock_limit: ChooseLimit = first_limit
         self._setup_lock_limit: float | None = None
         self._plans = _Plans.NONE
