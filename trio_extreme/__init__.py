@@ -162,7 +162,7 @@ else:
 
 _former_pickles.install()
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 __all__ = [
     "ALL",
