@@ -20,9 +20,10 @@ import trio
 
 from tests.simulation.day import Day, wall_clock
 from tests.simulation.erasing import Eraser
-from tests.soak.cluster_load import STREAMS, make_writers, settings_of, start_consumers
+from tests.soak.cluster_load import CAREFUL, STREAMS, make_writers, settings_of, start_consumers
 from tests.soak.consumers import until
 from tests.soak.ledger import Ledger
+from tests.soak.writers import SoleWriter
 from tests.support.helpers import assert_nothing_left
 from trio_extreme import Connection, ConnectionLost
 from trio_extreme.client.connection import open_engine
@@ -41,6 +42,11 @@ FAULTS = ("kill", "pause", "isolate", "cut off", "lag", "destroy")
 def simulate_cluster(seed: int) -> Day:
     """Run the day of this seed. It counts each kind of fault, acknowledged events and redirects."""
     return _ClusterDay(seed).run()
+
+
+def simulate_former_leader(seed: int) -> Day:
+    """Run a day on which a stream's only writer returns to a former leader. Random faults hardly ever cause that."""
+    return _FormerLeaderDay(seed).run()
 
 
 class _ClusterDay(Day):
@@ -205,3 +211,38 @@ class _ClusterDay(Day):
                 return [event.id.int async for event in reader]
             except ConnectionLost:
                 await trio.sleep(0.1)
+
+
+class _FormerLeaderDay(_ClusterDay):
+    async def _write_and_consume(self, writing: Connection, reading: Connection) -> None:
+        # There is no other writer, because the embedded node holds a refusal behind an append that it cannot commit.
+        writer = SoleWriter(writing, self.ledger, CAREFUL, 1, self.random_source("writers"))
+        enough = trio.Event()
+        async with trio.open_nursery() as consuming:
+            start_consumers(consuming, self.ledger, [CAREFUL], master=writing, replica=reading)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(writer.run, enough)
+                await self._return_to_former_leader()
+                enough.set()
+            await self._check_progress(writer, reading, "the return to a former leader")
+            consuming.cancel_scope.cancel()
+
+    async def _return_to_former_leader(self) -> None:
+        """Let the clients write to a new leader, and then reach only the old one, which has slept through that."""
+        cluster = self._cluster
+        await trio.sleep(1)
+        former = await cluster.wait_for_master()
+        with former.faults.pause():
+            cluster.isolate(former)
+            self._reach_only([node for node in cluster.nodes if node is not former])
+            await cluster.wait_for_master()
+            await trio.sleep(3)
+            self._reach_only([former])
+        await trio.sleep(2)
+        self._reach_only(cluster.nodes)
+        cluster.rejoin(former)
+
+    def _reach_only(self, nodes: Sequence[Node]) -> None:
+        self._cut_off = dict.fromkeys(node for node in self._cluster.nodes if node not in nodes)
+        for node in self._cut_off:
+            node.faults.kill_connections()

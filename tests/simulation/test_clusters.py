@@ -7,7 +7,7 @@ import pytest
 
 from tests.simulation.bugs import planted
 from tests.simulation.bugs_clusters import master_not_followed
-from tests.simulation.clusters import FAULTS, simulate_cluster
+from tests.simulation.clusters import FAULTS, simulate_cluster, simulate_former_leader
 from trio_extreme.engine.gossip import LEADERLESS
 
 pytestmark = pytest.mark.slow
@@ -27,11 +27,11 @@ def test_clients_recover_from_every_fault_of_a_node(seeds):
     assert max(day.counts["redirects"] for day in days) > 5
 
 
-@pytest.mark.long
-def test_a_sole_writer_that_meets_a_former_leader_gets_no_conflict(monkeypatch):
-    assert simulate_cluster(590).problems == []
+@pytest.mark.parametrize("seed", FEW)
+def test_a_sole_writer_that_meets_a_former_leader_gets_no_conflict(monkeypatch, seed):
+    assert simulate_former_leader(seed).problems == []
     monkeypatch.setattr("trio_extreme.engine.requests.needs_confirmation", lambda *_: False)
-    assert any("said to be wrong" in problem for problem in simulate_cluster(590).problems)
+    assert any("said to be wrong" in problem for problem in simulate_former_leader(seed).problems)
 
 
 @pytest.mark.long
