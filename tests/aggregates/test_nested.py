@@ -12,7 +12,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-async def accounts(accounts, nursery):
+async def accounts(accounts, nursery, autojump_clock):
     """The same, with a deadline for the test."""
 
     async def fail():

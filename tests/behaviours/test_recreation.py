@@ -33,7 +33,7 @@ STREAM = "account-a"
 
 
 @pytest.fixture
-async def conn(conn):
+async def conn(conn, autojump_clock):
     """A connection to a node whose stream was soft-deleted after event 0."""
     await conn.append(STREAM, TYPES.encode(Deposited(1)))
     await conn.delete_stream(STREAM, expected=ANY)
