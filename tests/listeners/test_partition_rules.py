@@ -2,7 +2,8 @@
 
 from contextlib import ExitStack, asynccontextmanager
 from enum import IntEnum, StrEnum
-from itertools import product
+from itertools import count, product
+from unittest.mock import AsyncMock
 from uuid import UUID
 
 import pytest
@@ -26,6 +27,7 @@ from trio_extreme.listeners.partitions.feeds import Feeds
 from trio_extreme.listeners.partitions.layout_changes import Alignment
 from trio_extreme.listeners.partitions.layouts import SINGLE, Layout, aligned_rows, hash_of, parse_rows, stream_of
 from trio_extreme.listeners.partitions.rebalancing import Census, Plan, plan
+from trio_extreme.listeners.partitions.rows import _LOAD_DELAY, RowWatch
 from trio_extreme.listeners.resets import ResetWatch
 from trio_extreme.listeners.run import Run
 from trio_extreme.listeners.source import Source
@@ -252,3 +254,21 @@ async def test_a_listener_without_partitions_refuses_their_rows(conn):
     await store.store("people", FOUR.prefix + "1@people")
     with pytest.raises(CheckpointError, match=r"has 4 partitions: pass partitions=4\. .* with partitions=1"):
         await listen(conn, Seen(), checkpoints=store).run()
+
+
+async def test_partitions_that_start_when_a_load_is_due_share_it(monkeypatch, nursery, autojump_clock):
+    async def start(loads):
+        await trio.sleep(_LOAD_DELAY)
+        loads.add(await watch.look())
+
+    monkeypatch.setattr("trio_extreme.listeners.partitions.rows.load_rows", AsyncMock(side_effect=count()))
+    watch = RowWatch("people", "a test")
+    nursery.start_soon(watch.run, AsyncMock())
+    await watch.look()
+    # Trio runs the tasks of one pass in a random order.
+    for _ in range(50):
+        loads = set()
+        async with trio.open_nursery() as partitions:
+            for _ in range(4):
+                partitions.start_soon(start, loads)
+        assert len(loads) == 1

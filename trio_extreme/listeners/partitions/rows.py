@@ -85,6 +85,8 @@ class RowWatch:
         while True:
             while self._done >= self._wanted:
                 await self._asked.park()
+            # Partitions that start together ask in one pass of the scheduler. They need one load to share a feed.
+            await trio.lowlevel.checkpoint()
             self._begun += 1
             self.latest = await load_rows(session, self._stream, self._where)
             if self.latest is not None and not has_rows:
