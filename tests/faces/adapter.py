@@ -27,6 +27,7 @@ from tests.faces.lockstep import (
     Lockstep,
     TrioJob,
     foreign_connect,
+    stay_awake,
     wait_until_others_sleep,
 )
 from trio_extreme import Handlers, blocking
@@ -50,6 +51,7 @@ async def run_through(face, test):
     trio.lowlevel.add_instrument(Lockstep())
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("trio_extreme.faces.thread.RealClock", partial(ForeignClock, adapter.token, clock))
+        patch.setattr("trio_extreme.faces.doorbell.time", SimpleNamespace(sleep=stay_awake))
         for module in [module for name, module in sys.modules.items() if name.startswith("tests.")]:
             for name in REPLACED:
                 if vars(module).get(name) is getattr(trio_extreme, name):

@@ -132,6 +132,13 @@ class Lockstep(trio.abc.Instrument):
             wait_until_others_sleep()
 
 
+def stay_awake(seconds):
+    """Replace `time.sleep` in another thread. The clock would jump during a real sleep, however short it is."""
+    end = time.monotonic() + seconds
+    while time.monotonic() < end:
+        pass
+
+
 def wait_until_others_sleep():
     # One look is not enough: a thread can wake another that was looked at before.
     while (states := _sleeping_threads()) is None or states != _sleeping_threads():
