@@ -40,7 +40,11 @@ class Program:
 
     def terminate(self):
         self.process.terminate()
-        return self.process.wait(TIMEOUT)
+        try:
+            return self.process.wait(TIMEOUT)
+        except subprocess.TimeoutExpired as error:
+            error.add_note(self.log)
+            raise
 
 
 @contextmanager
