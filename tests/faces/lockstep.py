@@ -133,7 +133,7 @@ class Lockstep(trio.abc.Instrument):
 
 
 def stay_awake(seconds):
-    """Replace `time.sleep` in another thread. The clock would jump during a real sleep, however short it is."""
+    """Wait in a busy loop. A sleeping thread counts as idle, so the virtual clock would jump to its next deadline."""
     end = time.monotonic() + seconds
     while time.monotonic() < end:
         pass
