@@ -87,6 +87,10 @@ class DeadLetterTable:
     async def exists(self) -> bool:
         return await self._session.can_read(DEAD_LETTERS)
 
+    async def lacks_grant(self) -> bool:
+        """Return whether the table is there, but this role may not read it. `exists` is False in that case too."""
+        return await self._session.lacks_grant(DEAD_LETTERS)
+
     async def create(self) -> None:
         await self._session.create_table(CREATE.format(table=self._name))
 
