@@ -1,8 +1,10 @@
 """Certificate files that change, and certificates that only Python's strict checks reject."""
 
 import os
+import shutil
 import ssl
 import sys
+import tempfile
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -110,7 +112,7 @@ async def test_a_renewed_client_certificate_replaces_only_that_of_its_file(tmp_p
 
 
 @pytest.mark.parametrize("added", ["ciphers", "ca", "certificate", "the same file"])
-async def test_a_removed_ca_is_not_trusted_whatever_the_program_has_added(settings, added):
+async def test_a_context_that_the_program_has_changed_trusts_the_new_ca_and_the_old_one(settings, added):
     if added == "ciphers":
         settings.tls.set_ciphers("ECDHE+AESGCM")
     elif added == "ca":
@@ -121,7 +123,14 @@ async def test_a_removed_ca_is_not_trusted_whatever_the_program_has_added(settin
     else:
         settings.tls.load_verify_locations("ca.pem")
     NEW.cert_pem.write_to_path("ca.pem")
-    await ping(settings, open_signed_by(NEW))
+    for authority in NEW, OLD:
+        await ping(settings, open_signed_by(authority))
+
+
+async def test_a_call_that_has_failed_changes_nothing(settings):
+    with pytest.raises(FileNotFoundError):
+        settings.tls.load_verify_locations("missing.pem")
+    NEW.cert_pem.write_to_path("ca.pem")
     with pytest.raises(CertificateRefused):
         await ping(settings, open_signed_by(OLD))
 
@@ -131,12 +140,100 @@ async def test_a_client_certificate_can_be_renewed_with_another_type_of_key(tmp_
     path = tmp_path / "user.pem"
     OLD.issue_cert("billing").private_key_and_cert_chain_pem.write_to_path(path)
     settings = Settings.from_url(f"esdb://127.0.0.1:2113?tlsVerifyCert=false&userCertFile={path}", first_attempts=1)
-    settings.tls.set_ciphers("ECDHE+AESGCM")
     renewed = NEW.issue_cert("billing", key_type=trustme.KeyType.ECDSA if own else trustme.KeyType.RSA)
     if own:
         OLD.issue_cert("own", key_type=trustme.KeyType.RSA).configure_cert(settings.tls)
     renewed.private_key_and_cert_chain_pem.write_to_path(path)
     await ping(settings, open_signed_by(OLD, clients=OLD if own else NEW))
+
+
+def write_secret(folder, authority):
+    """Write the three files of a Kubernetes TLS secret, and return a URL that names them."""
+    issued = authority.issue_cert("billing")
+    folder.mkdir(exist_ok=True)
+    authority.cert_pem.write_to_path(folder / "ca.crt")
+    issued.cert_chain_pems[0].write_to_path(folder / "tls.crt")
+    issued.private_key_pem.write_to_path(folder / "tls.key")
+    return f"esdb://127.0.0.1:2113?tlsCaFile={folder}/ca.crt&userCertFile={folder}/tls.crt&userKeyFile={folder}/tls.key"
+
+
+async def test_a_ca_that_is_renewed_before_the_key_is_loaded_with_the_key(tmp_path, autojump_clock, caplog):
+    settings = Settings.from_url(write_secret(tmp_path, OLD), first_attempts=1)
+    settings.tls.set_ciphers("ECDHE+AESGCM")
+    write_secret(tmp_path / "next", NEW)
+    for name in "ca.crt", "tls.crt":
+        shutil.copy(tmp_path / "next" / name, tmp_path)
+    await ping(settings, open_signed_by(OLD, clients=OLD))
+    assert "have changed, but cannot be loaded" in caplog.text
+    shutil.copy(tmp_path / "next/tls.key", tmp_path)
+    await ping(settings, open_signed_by(NEW, clients=NEW))
+
+
+async def test_a_certificate_of_the_programs_own_stays_and_lets_the_ca_be_renewed(tmp_path, autojump_clock):
+    settings = Settings.from_url(write_secret(tmp_path, OLD), first_attempts=1)
+    (own := trustme.CA()).issue_cert("own").configure_cert(settings.tls)
+    write_secret(tmp_path, NEW)
+    await ping(settings, open_signed_by(NEW, clients=own))
+
+
+@pytest.fixture
+def loads(monkeypatch):
+    """The contexts into which a client certificate is loaded, and those into which a CA is."""
+
+    def spy(name):
+        def load(context, *arguments, **options):
+            found[name].append(context)
+            original(context, *arguments, **options)
+
+        original = getattr(ssl.SSLContext, name)
+        monkeypatch.setattr(ssl.SSLContext, name, load)
+
+    found = {"load_cert_chain": [], "load_verify_locations": []}
+    for name in found:
+        spy(name)
+    return found.values()
+
+
+@pytest.mark.parametrize("spelling", [str, os.fsencode, os.path.realpath])
+async def test_a_renewal_repeats_no_call_of_a_timer_that_loads_the_same_files(
+    tmp_path, autojump_clock, loads, spelling
+):
+    settings = Settings.from_url(write_secret(tmp_path, OLD), first_attempts=1)
+    for _ in range(30):
+        settings.tls.load_cert_chain(certfile=spelling(tmp_path / "tls.crt"), keyfile=tmp_path / "tls.key")
+    write_secret(tmp_path, NEW)
+    certificates, _ = loads
+    certificates.clear()
+    for _ in range(3):
+        await ping(settings, open_signed_by(NEW, clients=NEW))
+    assert [context is settings.tls for context in certificates if context.check_hostname] == [False, True]
+
+
+async def test_only_the_files_that_have_changed_are_loaded_into_the_programs_context(tmp_path, autojump_clock, loads):
+    settings = Settings.from_url(write_secret(tmp_path, OLD), first_attempts=1)
+    settings.tls.set_ciphers("ECDHE+AESGCM")
+    NEW.cert_pem.write_to_path(tmp_path / "ca.crt")
+    await ping(settings, open_signed_by(NEW, clients=OLD))
+    assert [contexts.count(settings.tls) for contexts in loads] == [1, 2]
+    write_secret(tmp_path, NEW)
+    await ping(settings, open_signed_by(NEW, clients=NEW))
+    assert [contexts.count(settings.tls) for contexts in loads] == [2, 2]
+
+
+async def test_a_renewal_needs_neither_the_programs_files_nor_a_temporary_directory(settings, tmp_path, monkeypatch):
+    own = trustme.CA()
+    own.cert_pem.write_to_path("company.pem")
+    OLD.issue_cert("billing").private_key_and_cert_chain_pem.write_to_path("own.pem")
+    settings.tls.load_verify_locations("company.pem")
+    settings.tls.load_cert_chain("own.pem")
+    for name in "company.pem", "own.pem":
+        (tmp_path / name).unlink()
+    NEW.cert_pem.write_to_path("ca.pem")
+    for authority in NEW, own:
+        opening = open_signed_by(authority, clients=OLD)
+        with monkeypatch.context() as patch:
+            patch.setattr(tempfile, "tempdir", str(tmp_path / "missing"))
+            await ping(settings, opening)
 
 
 async def test_an_option_that_is_set_after_a_renewal_is_used(settings):
@@ -147,7 +244,7 @@ async def test_an_option_that_is_set_after_a_renewal_is_used(settings):
     await ping(settings, open_signed_by(OLD))
 
 
-async def test_a_renewal_neither_asks_for_a_password_again_nor_copies_a_key_that_exists(settings, monkeypatch):
+async def test_a_renewal_does_not_ask_for_a_password_again(settings):
     own = OLD.issue_cert("billing")
     key = serialization.load_pem_private_key(own.private_key_pem.bytes(), None)
     encryption = serialization.BestAvailableEncryption(b"secret")
@@ -155,21 +252,19 @@ async def test_a_renewal_neither_asks_for_a_password_again_nor_copies_a_key_that
     trustme.Blob(pem).write_to_path("own.key")
     own.cert_chain_pems[0].write_to_path("own.pem")
     settings.tls.load_cert_chain("own.pem", "own.key", ["secret"].pop)
-    monkeypatch.delattr("trio_extreme.model.certificate_files.TemporaryDirectory")
     NEW.cert_pem.write_to_path("ca.pem")
     await ping(settings, open_signed_by(NEW, clients=OLD))
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it needs a path for a pipe")
-async def test_a_renewal_is_logged_and_not_used_if_the_program_has_loaded_a_pipe(settings, caplog):
+async def test_a_renewal_is_used_if_the_program_has_loaded_a_pipe(settings):
     reading, writing = os.pipe()
     os.write(writing, trustme.CA().cert_pem.bytes())
     os.close(writing)
     settings.tls.load_verify_locations(f"/dev/fd/{reading}")
     os.close(reading)
     NEW.cert_pem.write_to_path("ca.pem")
-    await ping(settings, open_signed_by(OLD))
-    assert "cannot be read a second time" in caplog.text
+    await ping(settings, open_signed_by(NEW))
 
 
 def make_plain_ca():
