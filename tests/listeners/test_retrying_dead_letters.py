@@ -188,7 +188,7 @@ async def test_a_cancelled_retry_counts_as_an_event_that_may_be_repeated(bank, c
     assert "events that may be repeated: 1" in caplog.text
 
 
-@pytest.mark.parametrize("seconds", [0, 2])
+@pytest.mark.parametrize("seconds", [0.3, 2])
 async def test_after_a_failed_retry_new_events_get_their_turn(bank, seconds):
     await bank.write(range(20), rounds=1)
     await bad_deploy(bank)
