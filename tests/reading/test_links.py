@@ -156,7 +156,37 @@ async def test_one_late_packet_does_not_make_a_link_slow(node, conn, pause):
         assert await round_trips(1, lambda: read(linked, "scans")) < 12
 
 
+async def test_one_late_packet_does_not_make_short_reads_run_one_at_a_time(node, conn):
+    async def connect(host, port):
+        return LatePacket(await node.connect(host, port))
+
+    await fill(conn, "account", 1, 0)
+    await fill(conn, "prices", 1, PACKET + 500)
+    node.faults.delay(ROUND_TRIP)
+    async with open_connection(node.settings, connect=connect) as linked:
+        await round_trips(20, lambda: read(linked, "account"))
+        await linked.read_event("prices", 0)
+        assert await round_trips(200, lambda: read(linked, "account")) < 5
+
+
 # --- a slow link
+
+
+async def test_appends_do_not_time_out_behind_short_reads(node, conn):
+    async def keep_reading():
+        while True:
+            await read(linked, "account")
+
+    await fill(conn, "account", 8, 4000)
+    async with over_link(node, 125_000) as (linked, _), trio.open_nursery() as nursery:
+        await round_trips(3, lambda: read(linked, "account"))
+        for _ in range(30):
+            nursery.start_soon(keep_reading)
+        for _ in range(5):
+            await trio.sleep(1)
+            with trio.fail_after(3):
+                await linked.append("orders", NewEvent("Placed"))
+        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("small_reads", [1, 3])

@@ -65,6 +65,14 @@ class Budget(PageBudget):
         self.note_answer(page.correlation, size)
 
 
+@pytest.mark.parametrize(("rate", "fewest"), [(inf, 16 * KIB), (100 * KIB, 16 * KIB), (2 * KIB, 2 * KIB)])
+def test_a_measurement_needs_16_kib_or_the_bytes_of_a_second(rate, fewest):
+    link = LinkSpeed()
+    link.rate = rate
+    assert (link.note_transfer(fewest - 1, 4, now=4), link.rate) == (False, rate)
+    assert (link.note_transfer(1, 0, now=4), link.rate) == (True, fewest / 4)
+
+
 async def test_no_page_overtakes_one_that_waits():
     assert Budget().ask(Page(), Page(), Page(900 * KIB), Page(), Page(100 * KIB)) == [True] * 3 + [False] * 2
 
