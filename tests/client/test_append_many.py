@@ -224,6 +224,33 @@ async def test_an_old_server_gets_one_stream_at_a_time(conn):
 
 
 @OLD
+@pytest.mark.parametrize("streams", [7, 300])
+async def test_without_keep_order_an_old_server_needs_few_round_trips_and_keeps_each_stream_in_order(conn, streams):
+    began = trio.current_time()
+    appends = [NewAppend(f"s-{n % streams}", NewEvent(str(n))) for n in range(300)]
+    results = await conn.append_many(appends, keep_order=False)
+    assert trio.current_time() - began < 6 * ROUND_TRIP
+    assert [result.last for result in results] == [n // streams for n in range(300)]
+    assert sorted(await stored(conn), key=lambda n: n % streams) == sorted(range(300), key=lambda n: n % streams)
+
+
+@OLD
+async def test_without_keep_order_a_failure_says_which_later_appends_were_written(conn):
+    appends = interleaved(50, streams=50)
+    appends[5] = appends[5]._replace(expected=3)
+    with pytest.raises(AppendsFailed) as info:
+        await conn.append_many(appends, keep_order=False)
+    assert info.value.not_written == [5]
+    assert sorted(await stored(conn)) == list(info.value.written)
+
+
+@pytest.mark.parametrize("version", ["5.0.11", "23.10", "26.1"])
+async def test_without_keep_order_a_stream_stays_in_order_for_a_user_who_is_no_administrator(conn):
+    await conn.append_many([NewAppend("s-1", NewEvent(str(n))) for n in range(40)], credentials=JANE, keep_order=False)
+    assert await stored(conn) == list(range(40))
+
+
+@OLD
 async def test_an_old_server_gets_the_appends_to_one_stream_in_few_round_trips(conn):
     began = trio.current_time()
     await conn.append_many([NewAppend(f"s-{n // 100}", NewEvent(str(n))) for n in range(300)])

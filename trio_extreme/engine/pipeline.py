@@ -4,7 +4,8 @@ The first append goes alone and is retried like any other, so it finds a leader 
 to wait for other changes of its stream. The rest is sent in batches. If a node refuses them for now, the work starts
 again at the first refused append, unless a later one is written or in doubt: it would then be stored after that one.
 
-If the server keeps the order only within a stream, an append also goes alone if it follows one to another stream.
+If the server keeps the order only within a stream, an append also goes alone if it follows one to another stream,
+unless `keep_order` is False.
 """
 
 from __future__ import annotations
@@ -61,12 +62,14 @@ class Pipeline:
         credentials: Credentials | None,
         *,
         require_master: bool | None,
+        keep_order: bool,
     ) -> None:
         self._requests = requests
         self._current = current
         self._appends = appends
         self._credentials = credentials
         self._require_master = require_master
+        self._keep_order = keep_order
         settings = requests.settings
         self._awaited = f"an answer from {settings.address}"
         self._batch_appends = min(BATCH_APPENDS, settings.max_in_flight // BATCHES)
@@ -119,6 +122,8 @@ class Pipeline:
                 self._error = error
                 return None
             self._asked = session
+            if self._reason is Disorder.ACROSS_STREAMS and not self._keep_order:
+                self._reason = None
             if self._reason is not None:
                 unit = "stream" if self._reason is Disorder.ACROSS_STREAMS else "append"
                 logger.info("append_many sends one %s at a time: %s", unit, self._reason.value)
