@@ -1,5 +1,6 @@
 """Just after an append has recreated a soft-deleted stream, servers say that it is missing, and may skip pushes."""
 
+from contextlib import suppress
 from functools import partial
 
 import pytest
@@ -17,6 +18,7 @@ from trio_extreme import (
     NO_STREAM,
     CaughtUp,
     CheckpointBeyondEnd,
+    HistoryIncomplete,
     InvalidArgument,
     SqliteCheckpoints,
     StreamMetadata,
@@ -267,6 +269,53 @@ async def test_a_command_sees_the_new_events(node, conn, call, cache_size):
     else:
         account, number = await accounts.load(STREAM, as_of=1 if call == "as_of" else None)
         assert (account.changes, number) == ([5], 1)
+
+
+async def waits_of(loading):
+    """Return how often a call has waited for a recreation."""
+    began = trio.current_time()
+    with suppress(HistoryIncomplete):
+        await loading
+    return round((trio.current_time() - began) / RECREATION_TIMEOUT)
+
+
+@pytest.mark.parametrize("version", ["4.1.1", "26.1"])
+@pytest.mark.parametrize("options", [{}, {"cache_size": 10}], ids=str)
+async def test_loads_wait_once_for_each_deletion(conn, options):
+    accounts = accounts_on(conn, whole_history=False, **options)
+    for last in 0, 1:
+        assert [await waits_of(accounts.load(STREAM, as_of=as_of)) for as_of in (None, None, last)] == [1, 0, 0]
+        await conn.append(STREAM, TYPES.encode(Deposited(5)))
+        await conn.delete_stream(STREAM, expected=ANY)
+
+
+@pytest.mark.parametrize(("version", "first"), [("4.1.1", 1), ("26.1", 0)])
+async def test_a_load_that_raises_remembers_the_deletion_too(conn, first):
+    accounts = accounts_on(conn)
+    # Over gRPC, the metadata shows the deletion, so not even the first load waits.
+    assert [await waits_of(accounts.load(STREAM)) for _ in range(3)] == [first, 0, 0]
+    with pytest.raises(HistoryIncomplete):
+        await accounts.load(STREAM)
+
+
+async def test_a_load_that_is_cancelled_has_confirmed_nothing(conn):
+    accounts = accounts_on(conn, whole_history=False)
+    with trio.move_on_after(RECREATION_TIMEOUT / 2):
+        await accounts.load(STREAM)
+    assert await waits_of(accounts.load(STREAM)) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("version", ["4.1.1"])
+async def test_the_thousand_deletions_that_were_read_last_are_remembered(conn):
+    accounts = accounts_on(conn, whole_history=False)
+    streams = [f"closed-{number}" for number in range(1000)]
+    for stream in streams:
+        await conn.append(stream, TYPES.encode(Deposited(1)))
+        await conn.delete_stream(stream, expected=ANY)
+        await accounts.load(stream)
+    order = [streams[0], STREAM, streams[0], streams[2], streams[1]]
+    assert [await waits_of(accounts.load(stream)) for stream in order] == [0, 1, 0, 0, 1]
 
 
 async def test_a_stream_that_never_existed_costs_no_wait(conn):

@@ -8,12 +8,13 @@ history gives it up.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from functools import reduce
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from trio_extreme.aggregates.copies import deep_copy
+from trio_extreme.aggregates.deletions import Deletions
 from trio_extreme.aggregates.event_types import EventTypes
 from trio_extreme.aggregates.ids import key_of
 from trio_extreme.errors import HistoryIncomplete
@@ -29,7 +30,7 @@ _FEW = 100
 
 @dataclass(frozen=True, slots=True)
 class Rules(Generic[S, E]):
-    """The arguments of an `Aggregates` that say how a state is made."""
+    """The arguments of an `Aggregates` that say how a state is made, and the deletions that it has confirmed."""
 
     types: EventTypes[E]
     initial: Callable[[], S]
@@ -37,6 +38,7 @@ class Rules(Generic[S, E]):
     whole: bool
     is_immutable: bool
     is_cached: bool
+    deletions: Deletions = field(default_factory=Deletions)
 
 
 class Mark(NamedTuple):
@@ -58,6 +60,7 @@ class History(Generic[S, E]):
         self.stream = stream
         self.whole = rules.whole
         self.types = rules.types
+        self.deletions = rules.deletions
         self._evolve = rules.evolve
         self._rules = rules
         #: True once the command has met a conflict, and so is likely to meet another.
