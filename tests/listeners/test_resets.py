@@ -2,6 +2,7 @@
 
 import json
 import logging
+import re
 
 import pytest
 import trio
@@ -14,10 +15,12 @@ from trio_extreme import (
     MemoryCheckpoints,
     NewEvent,
     PostgresCheckpoints,
+    SqliteCheckpoints,
     StreamMetadata,
     open_admin,
     open_connection,
 )
+from trio_extreme.checkpoints.threads import run_inline
 from trio_extreme.embedded import open_node
 
 STREAM = "$ce-order"
@@ -154,3 +157,92 @@ async def test_another_projection_id_is_reported_like_a_reset(conn, node, seen, 
     )
     assert isinstance(listener.status.last_error, CheckpointError) == (level == logging.ERROR)
     assert seen.checkpoints == list(range(6))
+
+
+# --- which links are compared
+
+PLAIN = NewEvent("Emitted", metadata=links(99)[0].metadata)
+
+
+def reports(caplog):
+    return [record.getMessage() for record in caplog.records if "the projection that writes" in record.getMessage()]
+
+
+async def run_to_end(conn, seen, store, stream="large", **options):
+    async with running(listener := listen(conn, seen, stream, checkpoints=store, resolve_links=False, **options)):
+        await listener.reached(await conn.last_number(stream))
+
+
+async def nothing(db):
+    pass
+
+
+@pytest.mark.parametrize("is_rebuilt", [False, True])
+async def test_a_change_inside_the_first_page_is_reported(conn, seen, caplog, path, is_rebuilt):
+    await conn.append("large", links(12) + links(15))
+    store = SqliteCheckpoints(path, run_sync=run_inline)
+    if is_rebuilt:
+        await listen(conn, seen, "large", checkpoints=store).rebuild(nothing)
+    await run_to_end(conn, seen, store)
+    assert len(reports(caplog)) == 1
+
+
+async def test_a_change_just_after_the_first_link_is_reported(conn, seen, caplog):
+    store = MemoryCheckpoints()
+    for appended in links(12)[:1], links(15):
+        await conn.append("large", appended)
+        await run_to_end(conn, seen, store)
+    assert len(reports(caplog)) == 1
+
+
+async def test_a_rebuild_does_not_report_the_same_change_again(conn, seen, caplog, path):
+    await conn.append("large", links(12) + links(15))
+    store = SqliteCheckpoints(path, run_sync=run_inline)
+    async with running(listener := listen(conn, seen, "large", checkpoints=store, resolve_links=False)):
+        await listener.reached(5)
+        await listener.rebuild(nothing)
+        await seen.wait_for(12)
+    assert len(reports(caplog)) == 1
+
+
+async def test_events_that_are_not_links_are_no_change_and_hide_none(conn, seen, caplog):
+    await conn.append("large", [PLAIN, *links(12)])
+    async with running(listener := listen(conn, seen, "large", resolve_links=False)):
+        await listener.reached(await conn.append("large", PLAIN))
+        await listener.reached(await conn.append("large", links(12)))
+        assert reports(caplog) == []
+        await listener.reached(await conn.append("large", links(15)))
+    assert len(reports(caplog)) == 1
+
+
+@pytest.mark.parametrize(
+    ("following", "truncate_before", "expected"),
+    [
+        (links(12), 2, None),
+        (links(12), 3, "may have been deleted and created again .* follows a deletion"),
+        ([PLAIN, *links(12)[:2]], 2, "may have been reset .* follows a reset"),
+    ],
+)
+async def test_the_warning_if_the_link_at_the_checkpoint_is_gone(
+    conn, seen, caplog, *, following, truncate_before, expected
+):
+    await conn.append("large", links(12))
+    await run_to_end(conn, seen, store := MemoryCheckpoints())
+    await conn.append("large", following)
+    await conn.set_metadata("large", StreamMetadata(max_count=3, truncate_before=truncate_before))
+    await run_to_end(conn, seen, store)
+    assert [bool(re.search(expected or "", text)) for text in reports(caplog)] == [True] * bool(expected)
+
+
+@pytest.mark.parametrize(("stream", "seconds"), [("large", 5), (STREAM, 0)])
+async def test_the_events_wait_five_seconds_for_that_link_unless_it_needs_no_look(
+    conn, node, seen, monkeypatch, *, stream, seconds
+):
+    store = MemoryCheckpoints()
+    monkeypatch.setattr(conn, "read_event", lambda *_, **__: trio.sleep_forever())
+    for _ in range(2):
+        await place(conn, node)
+        await conn.append("large", links(12))
+        began = trio.current_time()
+        await run_to_end(conn, seen, store, stream)
+    assert round(trio.current_time() - began) == seconds
