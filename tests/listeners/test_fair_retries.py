@@ -13,8 +13,10 @@ from tests.listeners.test_retrying_dead_letters import A, B, bad_deploy, bank_on
 from tests.support.database_clock import jumping_between_statements
 from tests.support.listening import run_for, running
 from trio_extreme import NewEvent, PostgresCheckpoints, SqliteCheckpoints, open_connection, run_listeners
+from trio_extreme.checkpoints import DatabaseUnavailable
 from trio_extreme.checkpoints.threads import run_inline
 from trio_extreme.embedded import open_node
+from trio_extreme.listeners.runner import DATABASE_DELAY
 
 now = trio.current_time
 WITHOUT_SYNC = "PRAGMA synchronous = OFF;"
@@ -127,6 +129,22 @@ async def test_with_batches_each_event_that_joins_a_draining_key_lets_two_retrie
     assert turns(bank).index("b0") == 1 + before
 
 
+async def test_without_batches_an_event_that_joins_a_draining_key_gives_it_no_credit(bank):
+    async def handle(event, db):
+        await bank.book(event, db)
+        if event.stream == A:
+            await trio.sleep(1)
+            await bank.write("a" if event.number == 0 else "b", rounds=1)
+
+    bank.bad = {(A, 0)}
+    await bank.write("a", rounds=5)
+    async with running(listener := bank.listener(handle)):
+        await bank.catch_up(listener)
+        bank.bad.clear()
+        await trio.sleep(6)
+    assert turns(bank)[:3] == ["a0", "a1", "b0"]
+
+
 async def test_a_failure_ends_the_credit_of_a_key(bank):
     async def handle(events, db):
         await bank.book(events, db)
@@ -190,6 +208,21 @@ async def test_a_new_event_waits_for_only_one_of_a_hundred_retries_that_fail_qui
     assert max(delays) < 0.01
 
 
+@pytest.mark.parametrize(("seconds", "expected"), [(0, 1), (3, 3), (20, 5)])
+async def test_new_events_get_their_turn_after_a_retry_that_has_lost_the_database(bank, seconds, expected):
+    async def handle(event, db):
+        began.append(now())
+        if len(began) == 1:
+            await trio.sleep(seconds)
+            raise DatabaseUnavailable("the statement has timed out")
+
+    began = []
+    await bank.write("ab", rounds=1)
+    await bad_deploy(bank)
+    await run_for(bank.listener(handle), seconds + 7)
+    assert began[1] - began[0] == pytest.approx(seconds + DATABASE_DELAY + expected, abs=0.01)
+
+
 # --- after a start
 
 
@@ -222,11 +255,11 @@ async def test_a_pause_does_not_end_the_first_turn_of_the_retries(bank):
     assert turns(bank) == ["b0", "c0", "a0"]
 
 
-async def test_after_a_start_failures_end_the_turn_once_they_have_taken_a_quarter_of_a_second(bank):
+async def test_after_a_start_failures_end_the_turn_once_they_have_taken_more_than_a_quarter_of_a_second(bank):
     async def handle(event, db):
         if event.stream == A:
             failures_before.append(len(bank.failures))
-        await trio.sleep(0.1)
+        await trio.sleep(0.125)
         await bank.book(event, db)
 
     failures_before = []

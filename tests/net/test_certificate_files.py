@@ -53,7 +53,7 @@ async def test_a_file_that_is_half_written_is_logged_once_and_not_used(settings,
     (tmp_path / "ca.pem").write_bytes(NEW.cert_pem.bytes()[:100])
     for _ in range(2):
         await ping(settings, open_signed_by(OLD))
-    assert caplog.text.count("have changed, but cannot be loaded") == 1
+    assert caplog.text.count(f"the TLS files {str(tmp_path / 'ca.pem')!r} have changed, but cannot be loaded") == 1
     NEW.cert_pem.write_to_path("ca.pem")
     await ping(settings, open_signed_by(NEW))
 
@@ -206,6 +206,7 @@ async def test_a_renewal_repeats_no_call_of_a_timer_that_loads_the_same_files(
     certificates.clear()
     for _ in range(3):
         await ping(settings, open_signed_by(NEW, clients=NEW))
+        settings.tls.set_ciphers("ECDHE+AESGCM")
     assert [context is settings.tls for context in certificates if context.check_hostname] == [False, True]
 
 
@@ -265,6 +266,17 @@ async def test_a_renewal_is_used_if_the_program_has_loaded_a_pipe(settings):
     os.close(reading)
     NEW.cert_pem.write_to_path("ca.pem")
     await ping(settings, open_signed_by(NEW))
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it needs a path for a pipe")
+async def test_a_pipe_in_the_url_is_read_only_once(autojump_clock, caplog):
+    reading, writing = os.pipe()
+    os.write(writing, OLD.cert_pem.bytes())
+    os.close(writing)
+    settings = Settings.from_url(f"esdb://127.0.0.1:2113?tlsCaFile=/dev/fd/{reading}")
+    os.close(reading)
+    await ping(settings, open_signed_by(OLD))
+    assert caplog.text == ""
 
 
 def make_plain_ca():
