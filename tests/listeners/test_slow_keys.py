@@ -1,5 +1,6 @@
 """With `concurrency`, a slow event holds up only its own key, up to a limit. A backlog is not slow."""
 
+from collections import Counter
 from math import inf
 
 import pytest
@@ -7,7 +8,7 @@ import trio
 
 from tests.sessions.steps import always_both_protocols
 from tests.support.helpers import new_events
-from tests.support.listening import Seen, listen, running
+from tests.support.listening import Seen, listen, run_for, running
 from trio_extreme import ALL, Filter, ListenerState, MemoryCheckpoints, NewEvent, Retry, run_listeners
 
 
@@ -277,3 +278,54 @@ async def test_a_backlog_that_others_pass_fits_into_a_short_grace(conn):
 async def test_quick_calls_of_a_key_do_not_hide_its_costly_events(conn, first):
     types = first + ["Cheap"] * 80 + ["Costly"] * 100 + ["Other"] * 100
     assert await handled_twice_after_a_restart(conn, types, {"Cheap": 0.001, "Costly": 0.2, "Other": 0.001}) == 0
+
+
+@pytest.mark.parametrize("run_ahead", [None, 64])
+async def test_run_ahead_limits_the_duplicates_after_a_cancellation(conn, run_ahead):
+    def key(event):
+        return "large" if event.number < 200 else event.number // 5
+
+    written = await conn.append("people", new_events(600))
+    seen = Seen(seconds=lambda event: 0.02)
+    listener = listen(conn, seen, concurrency=16, key=key, run_ahead=run_ahead)
+    await run_for(listener, 3)
+    async with running(listener):
+        await listener.reached(written)
+    calls = Counter(seen.checkpoints)
+    assert sorted(calls) == list(range(600))
+    assert (calls.total() - 600 <= 64) == (run_ahead is not None)
+
+
+@always_both_protocols
+@pytest.mark.parametrize(("key", "run_ahead"), [(None, 4), (lambda event: event.number, 40)], ids=["no key", "key"])
+async def test_a_slow_event_holds_up_all_others_at_run_ahead_and_is_logged(conn, caplog, key, run_ahead):
+    await conn.append("people", new_events(50))
+    seen = first_takes(100)
+    async with running(listen(conn, seen, concurrency=4, key=key, run_ahead=run_ahead)):
+        await trio.sleep(62)
+        assert sorted(seen.checkpoints) == list(range(1, run_ahead))
+        assert "for <Event people/0 happened>, which holds up all other events" in caplog.text
+        assert f"reads at most run_ahead={run_ahead} events" in caplog.text
+        assert sorted(await seen.wait_for(50)) == list(range(50))
+
+
+async def test_run_ahead_does_not_count_the_events_that_a_filter_leaves_out(conn):
+    for _ in range(6):
+        await conn.append("people", new_events(1))
+        await conn.append("others", new_events(40))
+    seen = first_takes(inf)
+    options = {"filter": Filter.by_stream("people"), "page_size": 10, "concurrency": 4, "run_ahead": 4}
+    await run_for(listen(conn, seen, ALL, **options))
+    assert len(seen.checkpoints) == 3
+
+
+async def test_a_pause_with_run_ahead_repeats_no_event_and_keeps_the_limit(conn):
+    await conn.append("people", new_events(60))
+    seen = Seen(seconds=lambda event: inf if event.number == 40 else 1)
+    listener = listen(conn, seen, concurrency=2, key=lambda event: event.number // 10, run_ahead=12)
+    async with running(listener):
+        await trio.sleep(2.5)
+        await listener.pause()
+        listener.resume()
+        await trio.sleep(100)
+    assert sorted(seen.checkpoints) == [*range(40), 50, 51]

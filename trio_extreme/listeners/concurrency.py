@@ -6,6 +6,7 @@ Rule 2: an event can always begin within a small window after the oldest unfinis
 shutdown. So the tasks stay busy, and a pause is quick.
 Rule 3: the window also extends while the call for the oldest event is slow. So a slow event holds up only its own key.
 Rule 4: a pause finishes the events up to the last one that has begun, so that none of them is handled twice.
+Rule 5: no window has more than `run_ahead` events, whatever rules 2 and 3 allow.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from copy import deepcopy
 from dataclasses import dataclass
 from functools import partial
 from heapq import heappop, heappush
-from itertools import count
+from math import inf
 from typing import Any
 
 import trio
@@ -71,13 +72,19 @@ class ConcurrentDelivery(Delivery):
     """Handles several events at a time in as many tasks."""
 
     def __init__(
-        self, handler: CheckpointedHandler, concurrency: int, key: Callable[[Any], Hashable] | None, grace: float
+        self,
+        handler: CheckpointedHandler,
+        concurrency: int,
+        key: Callable[[Any], Hashable] | None,
+        grace: float,
+        run_ahead: int | None,
     ) -> None:
         super().__init__(handler)
         self._concurrency = concurrency
         self._window = concurrency * QUEUED_PER_WORKER
         self._key = key
-        self._indexes = count()
+        self._run_ahead = run_ahead or inf
+        self._next_index = 0
         self._in_flight: deque[_InFlight] = deque()
         self._backlogs = Backlogs(self._window, grace)
         self._first_queued = trio.lowlevel.ParkingLot()
@@ -126,6 +133,8 @@ class ConcurrentDelivery(Delivery):
                 self._queue(event)
 
     def _has_room(self) -> bool:
+        if self._in_flight and self._next_index - self._in_flight[0].index >= self._run_ahead:
+            return False
         if len(self._in_flight) < self._window:
             return True
         return len(self._ready) < self._concurrency and not self._is_at_limit() and self._is_window_extended()
@@ -173,15 +182,20 @@ class ConcurrentDelivery(Delivery):
         return events >= self._window and (events >= MAX_EVENTS or self._bytes >= MAX_BYTES)
 
     def _holder_of_limit(self) -> str | None:
-        if not self._is_at_limit():
+        if self._in_flight and self._next_index - self._in_flight[0].index >= self._run_ahead:
+            limit = f"run_ahead={self._run_ahead} events"
+        elif self._is_at_limit():
+            limit = f"{MAX_EVENTS:,} events or {MAX_BYTES // 2**20} MiB"
+        else:
             return None
         return (
-            f"{self.oldest!r}, which holds up all other events: the listener reads at most {MAX_EVENTS:,} events or "
-            f"{MAX_BYTES // 2**20} MiB ahead of the oldest unfinished event"
+            f"{self.oldest!r}, which holds up all other events: the listener reads at most {limit} ahead of the oldest "
+            "unfinished event"
         )
 
     def _queue(self, event: Event) -> None:
-        entry = _InFlight(event.checkpoint, event, len(event.data) + len(event.metadata), next(self._indexes))
+        entry = _InFlight(event.checkpoint, event, len(event.data) + len(event.metadata), self._next_index)
+        self._next_index += 1
         if not self._in_flight:
             self.oldest = event
             self._first_queued.unpark()

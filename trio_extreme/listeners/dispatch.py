@@ -48,6 +48,7 @@ class Dispatcher:
         concurrency: int = 1,
         key: Callable[[Any], Hashable] | None = None,
         grace: float = inf,
+        run_ahead: int | None = None,
     ) -> None:
         is_transactional = isinstance(run.progress, TransactionalProgress)
         splits_batches = options.batch is not None and isinstance(options.handle, Handlers)
@@ -84,7 +85,7 @@ class Dispatcher:
 
         self.delivery: Delivery
         if concurrency > 1:
-            self.delivery = ConcurrentDelivery(self.handler, concurrency, key, grace)
+            self.delivery = ConcurrentDelivery(self.handler, concurrency, key, grace, run_ahead)
         elif options.batch is None:
             self.delivery = Delivery(self.handler)
         elif not splits_batches:

@@ -8,11 +8,13 @@ from typing import Any
 
 from trio_extreme.checkpoints.base import Checkpoints
 from trio_extreme.errors import InvalidArgument
+from trio_extreme.listeners.concurrency import MAX_EVENTS, QUEUED_PER_WORKER
 from trio_extreme.listeners.dead_letters.monitor import Monitor
 from trio_extreme.listeners.delivery import MAX_CONCURRENCY, check_event_count
 from trio_extreme.listeners.error_handling import Append
 from trio_extreme.listeners.on_error import OnError
 from trio_extreme.listeners.source import Source
+from trio_extreme.model.values import check_integer
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -42,6 +44,7 @@ class PlainOptions(ListenerOptions):
     caught_up: Callable[[], Awaitable[object]] | None
     concurrency: int
     key: Callable[[Any], Hashable] | None
+    run_ahead: int | None
 
     def __post_init__(self) -> None:
         if check_event_count("concurrency", self.concurrency) == 1:
@@ -54,4 +57,9 @@ class PlainOptions(ListenerOptions):
                 f"batch={self.batch} handles events in order, and concurrency={self.concurrency} does not: choose one "
                 "of them"
             )
+        elif self.run_ahead is not None:
+            # The listener never takes more events than this, so a higher limit would have no effect.
+            most = max(MAX_EVENTS, self.concurrency * QUEUED_PER_WORKER)
+            wanted = f"a number of events from concurrency ({self.concurrency:,}) to {most:,}"
+            check_integer("run_ahead", self.run_ahead, self.concurrency, most, wanted=wanted)
         super().__post_init__()
