@@ -314,8 +314,14 @@ async def test_the_thousand_deletions_that_were_read_last_are_remembered(conn):
         await conn.append(stream, TYPES.encode(Deposited(1)))
         await conn.delete_stream(stream, expected=ANY)
         await accounts.load(stream)
-    order = [streams[0], STREAM, streams[0], streams[2], streams[1]]
-    assert [await waits_of(accounts.load(stream)) for stream in order] == [0, 1, 0, 0, 1]
+    order = [streams[0], "new", STREAM, streams[0], streams[2], streams[1]]
+    assert [await waits_of(accounts.load(stream)) for stream in order] == [0, 0, 1, 0, 0, 1]
+
+
+async def test_a_stream_whose_events_are_all_truncated_costs_no_wait(conn):
+    await conn.append("emptied", TYPES.encode(Deposited(1)))
+    await conn.set_metadata("emptied", StreamMetadata(truncate_before=1))
+    assert await waits_of(accounts_on(conn, whole_history=False).load("emptied")) == 0
 
 
 async def test_a_stream_that_never_existed_costs_no_wait(conn):
