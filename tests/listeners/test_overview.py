@@ -198,6 +198,22 @@ async def test_a_failure_to_publish_shows_only_the_stores_own_text(conn, store, 
     assert [message.rpartition(": ")[2] for message in caplog.messages] == [shown]
 
 
+async def test_an_outage_of_the_status_table_ends_with_a_write_and_no_sooner(conn, store, monkeypatch, caplog):
+    failure = CheckpointError("permission denied")
+    monkeypatch.setattr(StatusTable, "write", write := AsyncMock())
+    async with run_listeners(listen(conn, Seen(), checkpoints=store)):
+        for _ in range(2):
+            caplog.clear()
+            write.side_effect = failure
+            await trio.sleep(100)
+            assert [message.partition(" for the database")[0] for message in caplog.messages] == [
+                "run_listeners() waits",
+                "run_listeners() has waited 60 s",
+            ]
+            write.side_effect = None
+            await trio.sleep(15)
+
+
 async def test_a_failure_to_remove_the_status_at_the_end_is_not_logged(conn, store, monkeypatch, caplog):
     monkeypatch.setattr(StatusTable, "remove", AsyncMock(side_effect=KeyError))
     async with run_listeners(listen(conn, Seen(), checkpoints=store)):
