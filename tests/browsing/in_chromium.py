@@ -30,6 +30,7 @@ from trio_extreme import (
     open_connection,
 )
 from trio_extreme.embedded import User
+from trio_extreme.listeners.service.overview import PartitionView
 
 MARKUP = "<img src=x onerror=alert(1)>"
 COUNT = """fromStream('orders').when({
@@ -451,6 +452,16 @@ def test_listeners_link_to_their_failing_events(page, tmp_path, width):
             expect(cells(page, "balances").nth(1)).to_have_text("unknown", timeout=10_000)
             page.get_by_role("link", name=f"{MARKUP} #0").click()
             expect(page.locator("h1")).to_have_text("Returned")
+
+
+def test_dead_letters_without_a_grant_are_shown_as_unknown(page, server):
+    unknown = PartitionView("balances", None, "live", dead_letters=None)._asdict()
+    page.route(
+        "**/view/listeners*", lambda route: route.fulfill(json={"partitions": [unknown], "failed": [], "more": 0})
+    )
+    open_view(page, server, "listeners")
+    expect(cells(page, "balances").last).to_have_text("unknown")
+    expect(page.locator("main")).to_contain_text("lacks the SELECT grant")
 
 
 def test_without_a_database_the_page_says_how_to_see_listeners(page, server):

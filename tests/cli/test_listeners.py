@@ -52,6 +52,7 @@ def shop(request, server, tmp_path, monkeypatch):
     monkeypatch.setattr(members, "_FAILING_TIME", 0.2)
     monkeypatch.setattr(monitor, "_POLL_INTERVAL", 0.1)
     monkeypatch.setattr(schedule, "FIRST_DELAY", 300)
+    monkeypatch.setattr("trio_extreme.cli.health._BETWEEN_LOOKS", 0)
     if request.param == "sqlite":
         return Shop(server, SqliteModel(tmp_path / "shop.db"), ("--sqlite", str(tmp_path / "shop.db")))
     address = request.getfixturevalue("dsn")
@@ -151,10 +152,43 @@ def test_either_sign_of_life_prevents_the_removal(cli, shop, sign):
         cli("listeners", *shop.option, "remove", "sales", "--yes").assert_fails(1, "is running")
 
 
+def test_the_question_of_remove_names_the_replicas_that_may_only_be_cut_off(cli, shop):
+    def ask(typed):
+        return run_on_terminal("listeners", *shop.option, "remove", "sales", typed=typed)
+
+    def add_status(host, age, name, state):
+        report = {"name": name, "state": state, "is_stalled": False, "partitions": []}
+        report |= dict.fromkeys(("lag_seconds", "stuck_on", "last_error"))
+        status = json.dumps({"host": host, "pid": 7, "listeners": [report]})
+        now = "date_part('epoch', now())" if "--postgres" in shop.option else "strftime('%s', 'now')"
+        shop.model.query(f"INSERT INTO trio_extreme_replicas VALUES ('{host}', {now} - {age}, '{status}')")  # noqa: S608 - ours
+
+    shop.server.append("bike-1", NewEvent("Returned"))
+    with shop.running(sales={}) as running:
+        running.settle()
+        until_shown(cli, shop, "state", [("live",)])
+        # This status could be stale by the time of the answer.
+        assert f"last status of 1 replica: {HERE}. " in ask("n\n").out
+    add_status("other", 40, "rentals", "live")
+    add_status("done", 0, "sales", "stopped")
+    assert "replica" not in ask("n\n").out
+    add_status("web-2", 40, "sales", "waiting")
+    add_status("web-1\x1b", 100_000, "sales", "stopped")
+    result = ask("y\n")
+    question, _, answer = result.out.partition("[y/N]")
+    assert "2 replicas: web-1\\x1b:7, web-2:7. A replica that is only cut off from the database will handle" in question
+    assert (result.code, "was removed" in answer) == (0, True)
+
+
 SECRETS = [
     "postgresql://shop:s3cr3t@db.invalid/shop",
     "postgresql://shop:s3\\'cr3t@\"x@db.invalid",
     "host=db.invalid password=s3cr3t",
+    "host=db.invalid password=s3&\\ cr3t",
+    "host=db.invalid password='s3\t%!cr3t'",
+    "postgresql://shop@azure:s3cr3t@db.invalid",
+    "postgresql://shop:cr3t@db.invalid?sslpassword=s3@cr3t",
+    "ConnectTo=tcp://db.invalid:1113;Default User Credentials='admin:s3;cr3t'",
 ]
 
 
@@ -166,6 +200,20 @@ SECRETS = [
 def test_no_usage_error_repeats_a_password(cli, words, secret):
     result = cli(words, secret)
     assert (result.code, "cr3t" in result.out + result.err) == (2, False)
+
+
+@pytest.mark.parametrize("secret", SECRETS)
+def test_no_other_error_repeats_a_password(admin, secret, tmp_path):
+    path = tmp_path / "shop.db"
+    model = SqliteModel(path)
+    model.query("CREATE TABLE trio_extreme_checkpoints AS SELECT 'sales' AS name, '0@sales' AS checkpoint")
+    for words in "retry", "retry sales", "discard --yes sales", "dead-letters sales":
+        result = admin(f"listeners {words}", secret, "--sqlite", path)
+        assert (result.code, "cr3t" in result.err, "***" in result.err) == (1, False, True), result
+    url = os.environ["TRIO_EXTREME_URL"]
+    for words in "read", "group delete --yes s", "projection reset --yes", f"translate {url} {url}":
+        result = admin(words, secret)
+        assert (result.code, "cr3t" in result.err) == (1, False), result
 
 
 def test_a_stuck_listener_names_its_event_and_a_waiting_replica_does_not_hide_it(cli, shop):

@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable, Row
+from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.checkpoints.sql.session import Session
 from trio_extreme.checkpoints.sql.statuses import StatusTable
 from trio_extreme.checkpoints.sql.store import OBSERVER, SqlCheckpoints, open_session
@@ -39,16 +40,20 @@ class PartitionView(NamedTuple):
     #: The `stream` and `number` of an event.
     stuck_on: dict[str, Any] | None = None
     last_error: str | None = None
-    dead_letters: int = 0
+    #: None if the role may not read their table.
+    dead_letters: int | None = 0
     #: Why new events are not applied, if no other field says so.
     problem: str | None = None
 
 
 class Overview(NamedTuple):
-    """All listeners of a database."""
+    """All listeners of one table of checkpoints."""
 
     partitions: list[PartitionView]
-    dead_letters: dict[str, list[Row]]
+    #: None if the role may not read their table.
+    dead_letters: dict[str, list[Row]] | None
+    #: The schemas with further tables of checkpoints, whose listeners are not included.
+    other_schemas: list[str]
 
 
 async def load_overview(store: SqlCheckpoints[Any]) -> Overview:
@@ -56,7 +61,10 @@ async def load_overview(store: SqlCheckpoints[Any]) -> Overview:
     async with open_session(store, OBSERVER) as session:
         texts = await session.load_all()
         views = await load_reports(session)
-        letters = await DeadLetterTable(session).rows_of_all()
+        table = DeadLetterTable(session)
+        letters = await table.rows_of_all()
+        lacks_grant = await table.lacks_grant()
+        schemas = await session.list_other_schemas() if isinstance(session, PostgresSession) else []
     reports: dict[str, list[PartitionView]] = defaultdict(list)
     for view in views:
         reports[view.listener].append(view)
@@ -66,18 +74,19 @@ async def load_overview(store: SqlCheckpoints[Any]) -> Overview:
     names = {name for name in partitions.keys() - further if not name.endswith(":moved")} | {*reports, *letters}
     return Overview(
         [
-            view
+            view._replace(dead_letters=None) if lacks_grant else view
             for name in sorted(names)
             for view in _merge(name, partitions.get(name, 1), reports[name], letters.get(name, []))
         ],
-        letters,
+        None if lacks_grant else letters,
+        schemas,
     )
 
 
-async def load_reports(session: Session) -> list[PartitionView]:
-    """Return what the replicas have published lately, newest first."""
+async def load_reports(session: Session, seconds: float = STALE_AFTER) -> list[PartitionView]:
+    """Return what the replicas have published within this time, newest first."""
     views: list[PartitionView] = []
-    for status in await StatusTable(session).read(STALE_AFTER):
+    for status in await StatusTable(session).read(seconds):
         # A later release may write another format.
         with suppress(ValueError, LookupError, TypeError, RecursionError):
             views += list(_parse(json.loads(status)))
