@@ -210,10 +210,22 @@ def test_no_other_error_repeats_a_password(admin, secret, tmp_path):
     for words in "retry", "retry sales", "discard --yes sales", "dead-letters sales":
         result = admin(f"listeners {words}", secret, "--sqlite", path)
         assert (result.code, "cr3t" in result.err, "***" in result.err) == (1, False, True), result
-    url = os.environ["TRIO_EXTREME_URL"]
-    for words in "read", "group delete --yes s", "projection reset --yes", f"translate {url} {url}":
+    for words in "read", "group delete --yes s", "projection reset --yes":
         result = admin(words, secret)
         assert (result.code, "cr3t" in result.err) == (1, False), result
+
+
+def test_only_the_password_of_a_repeated_argument_is_changed(cli):
+    cli("read esdb://admin:walnut@db").assert_fails(1, "stream 'esdb://admin:***@db' does not exist")
+
+
+def test_translate_shows_no_part_of_a_long_password(admin, server, start_server):
+    urls = server.admin_url, start_server().admin_url
+    server.append("people", NewEvent("Born"))
+    admin("copy --cut-over", *urls)
+    result = admin("translate", *urls, f"postgresql://shop:{'s3cr3t' * 20}@db.invalid")
+    result.assert_fails(1, "'postgresql://shop:***@db.invalid' is not translated")
+    assert "cr3t" not in result.err
 
 
 def test_a_stuck_listener_names_its_event_and_a_waiting_replica_does_not_hide_it(cli, shop):

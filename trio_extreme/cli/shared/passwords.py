@@ -23,7 +23,8 @@ def without_passwords(message: str, words: Iterable[str]) -> str:
         # The password in an option of a URL can contain "@" too.
         secrets += [(match[1], ":***@") for match in _IN_URL.finditer(_replace(word, secrets))]
         # A hint has the word quoted for a shell, which can change any of its characters.
-        message = message.replace(quote(word), quote(_replace(word, secrets)))
+        if quote(word) != word:
+            message = message.replace(quote(word), quote(_replace(word, secrets)))
         message = _replace(message, secrets)
     return message
 
