@@ -10,7 +10,8 @@ import trio
 
 from tests.checkpoints.models import until
 from tests.listeners.partitioned import Shop, clear, handled, rows, until_shared
-from tests.listeners.partitioned_replica import BROKEN, CHILDREN, FLAKY, PARENTS
+from tests.listeners.partitioned_replica import BROKEN, CHILDREN, FLAKY, KEYS, PARENTS
+from tests.listeners.patching import Patcher
 from tests.listeners.test_processes import node, start, suffer, url_of
 from tests.sessions.steps import GRPC, TCP
 from tests.support.listening import running
@@ -142,10 +143,12 @@ def live(start, postgres, dsn, tmp_path):
         chosen = [each for _ in range(count // len(faults)) for each in random.sample(faults, len(faults))]
         async with open_connection(Settings.from_url(url).replace(max_reconnect_delay=0.5)) as conn:
             script = Shop(conn, dsn).listener()
+            patcher = Patcher(dsn, "SELECT stream, number FROM handled")
             for stream in sorted(BROKEN | FLAKY)[::2] if handler else ():
                 await conn.set_metadata(stream, StreamMetadata(max_count=2))
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(day.write, conn)
+                nursery.start_soon(patcher.run, lambda: Shop(conn, dsn).listener(**KEYS[day.key]))
                 for target, fault in chosen:
                     print(target, fault)
                     if target == "table":
@@ -165,9 +168,11 @@ def live(start, postgres, dsn, tmp_path):
                 while day.handler not in (None, "fixed"):
                     await day.deploy("handler")
                 day.should_end = True
+                patcher.stop()
             await day.catch_up()
             await script.reached(await conn.head())
-        assert day.check() == day.written
+            assert day.check() == day.written
+            await patcher.check(Shop(conn, dsn).listener(**KEYS[day.key]))
         return day
 
     return run

@@ -19,6 +19,7 @@ import trio
 from tests.checkpoints.drivers import DRIVERS
 from tests.checkpoints.hosted import Hosted
 from tests.checkpoints.models import TIMEOUT, PostgresModel, SqliteModel, until
+from tests.listeners.patching import Patcher
 from tests.listeners.replica import SETUP
 from tests.sessions.steps import GRPC, TCP
 from tests.support.helpers import new_events
@@ -299,9 +300,16 @@ async def run_with_faults(start, postgres, tmp_path, faults, *, version, driver,
         pids.update(model.query(sql))
         return next(replica for replica in replicas if (replica.process.pid,) in model.query(sql))
 
+    def make_script():
+        return listen(conn, model.insert, checkpoints=store)
+
+    # A new store would create the table of checkpoints while a restore has dropped it.
+    store = model.store(setup="")
     settings = Settings.from_url(url).replace(max_reconnect_delay=0.5)
+    patcher = Patcher(postgres.dsn, "SELECT 'people', number FROM seen")
     async with open_connection(settings) as conn, trio.open_nursery() as nursery:
         nursery.start_soon(writer.run, conn)
+        nursery.start_soon(patcher.run, make_script)
         working = await working_replica()
         victims = {"database": postgres, "server": server, "table": Table(conn, model, random), "host": host}
         for target, fault in faults:
@@ -313,10 +321,12 @@ async def run_with_faults(start, postgres, tmp_path, faults, *, version, driver,
             assert [replica.process.poll() for replica in replicas] == [None, None]
         await working_replica()
         writer.should_end = True
+        patcher.stop()
     checkpoint = [(f"{writer.written - 1}@people",)]
     await until(lambda: model.query(CHECKPOINT) == checkpoint, 0.1)
     bad = set(filter(is_bad, range(writer.written)))
     assert Counter(model.rows()) == Counter(set(range(writer.written)) - bad)
     async with open_connection(settings) as conn:
         assert {event.number async for event in conn.read_stream("parked")} == bad
+        await patcher.check(make_script())
     assert len(pids) > 1

@@ -36,7 +36,7 @@ class Control:
 
     @contextmanager
     def intervening(self, intervention: str) -> Iterator[None]:
-        """Ask the listener to halt during the block. In a rebuild, partitions wait for their locked rows instead."""
+        """Ask the listener to halt during the block. Unless it is `patching`, partitions wait for locked rows."""
         if self.intervention is not None:
             raise trio.BusyResourceError(f"listener {self._name!r} is being {self.intervention}; one at a time")
         self.intervention = intervention
