@@ -1,11 +1,14 @@
-"""What docs/operations/changes.md says about repairing a read model."""
+"""What docs/operations/changes.md says about repairing a read model, and about what does not repair it."""
 
 import pytest
 
 from tests.checkpoints.models import SqliteModel, blocks_of
 from tests.support.helpers import new_events
 from tests.support.listening import running
-from trio_extreme import ALL, Filter, Listener, SqliteCheckpoints
+from tests.support.postgres import dsn, postgres, query
+from trio_extreme import ALL, Filter, Listener, PostgresCheckpoints, SqliteCheckpoints
+
+__all__ = ["dsn", "postgres"]
 
 pytestmark = pytest.mark.slow
 
@@ -14,7 +17,7 @@ ITEMS = "SELECT * FROM items ORDER BY stream, number"
 
 
 async def add_item(event, db):
-    await db.execute("INSERT INTO items VALUES (?, ?)", [event.stream, event.number])
+    await db.execute(f"INSERT INTO items VALUES ('{event.stream}', {event.number})")  # noqa: S608 - our own
 
 
 async def write_and_handle(conn, store, *streams):
@@ -35,3 +38,13 @@ async def test_the_recipe_repairs_one_stream_and_no_other(event_store_connection
     model.query("UPDATE items SET number = -1")
     await names["repair_order_7"](store, add_item)
     assert model.query(ITEMS) == [("order-7", 0), ("order-7", 1), ("order-70", -1), ("order-70", -1)]
+
+
+@pytest.mark.postgres
+async def test_a_dropped_table_comes_back_empty_and_another_schema_starts_again(event_store_connection, dsn):
+    await write_and_handle(event_store_connection, PostgresCheckpoints(dsn, setup=SETUP), "order-1")
+    query(dsn, "DROP TABLE items")
+    await write_and_handle(event_store_connection, PostgresCheckpoints(dsn, setup=SETUP), "order-2")
+    assert query(dsn, ITEMS) == [("order-2", 0), ("order-2", 1)]
+    await write_and_handle(event_store_connection, PostgresCheckpoints(dsn, setup=SETUP, schema="other"))
+    assert query(dsn, "SELECT count(*) FROM other.items") == [(4,)]
