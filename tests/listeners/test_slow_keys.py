@@ -309,7 +309,8 @@ async def test_a_slow_event_holds_up_all_others_at_run_ahead_and_is_logged(conn,
         assert sorted(await seen.wait_for(50)) == list(range(50))
 
 
-async def test_run_ahead_does_not_count_the_events_that_a_filter_leaves_out(conn):
+async def test_run_ahead_does_not_count_the_events_that_a_filter_leaves_out(conn, monkeypatch):
+    monkeypatch.setattr("trio_extreme.reading.filtered.CHECKPOINT_INTERVAL", 10)
     for _ in range(6):
         await conn.append("people", new_events(1))
         await conn.append("others", new_events(40))
