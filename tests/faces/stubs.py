@@ -84,7 +84,7 @@ class Stub(ast.NodeTransformer):
         self.module = self.face
         for name in self.face.__all__:
             value = getattr(self.face, name)
-            if name.startswith(("open_", "run_")):
+            if name.startswith(("open_", "run_")) or name == "lifespan":
                 definitions.append(self.function_text(definition_of(value), is_derived=False))
             elif name not in self.classes.values():
                 self.imports.add((value.__module__, f"{name} as {name}"))
