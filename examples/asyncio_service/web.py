@@ -3,9 +3,8 @@
 import asyncio
 import logging
 import os
-import signal
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from decimal import Decimal
 from uuid import UUID
 
@@ -28,17 +27,14 @@ accounts = aio.Aggregates(conn, TYPES, initial=Decimal, evolve=evolve, cache_siz
 listener = make_listener(conn, engine)
 
 
-@asynccontextmanager
-async def lifespan(_app: FastAPI) -> AsyncIterator[None]:
+@aio.lifespan
+async def lifespan(_app: FastAPI) -> AsyncIterator[None]:  # noqa: ASYNC900 - a context manager
     """Keep the connection and the listener until the last request is answered."""
     try:
-        async with conn, aio.run_listeners(listener):
-            yield
-    except Exception:
-        # uvicorn would go on serving, with a read model that stands still.
-        signal.raise_signal(signal.SIGTERM)
-        raise
-    await engine.dispose()
+        async with conn, aio.run_listeners(listener, start_timeout=30):
+            yield  # noqa: ASYNC119 - a context manager
+    finally:
+        await engine.dispose()
 
 
 app = FastAPI(lifespan=lifespan)

@@ -1,17 +1,19 @@
 """The web services of the manual, with `sales.py` of docs/guides/read-models.md, in real servers with PostgreSQL."""
 
+import re
 import signal
 from contextlib import ExitStack
+from urllib.parse import urlsplit
 
 import pytest
 
 from tests.documents.test_examples import PAGES, ROOT, examples_of, with_postgres
 from tests.examples.processes import TIMEOUT, running, serving, url_of
-from tests.support.postgres import dsn, postgres
+from tests.support.postgres import dsn, postgres, silent_host
 from tests.support.systems import refusing_port
 from trio_extreme import NewEvent, blocking
 
-__all__ = ["dsn", "postgres"]
+__all__ = ["dsn", "postgres", "silent_host"]
 
 COMMANDS = {"service": ["web", "fd://{fd}"], "asyncio": ["uvicorn", "web:app", "--fd", "{fd}"]}
 
@@ -102,7 +104,7 @@ def save_service(folder, *changes):
     save_example("conftest.py", folder)
 
 
-SOON = ("start_timeout=10", "start_timeout=1")
+SOON = ("start_timeout=30", "start_timeout=1")
 
 
 @pytest.mark.postgres
@@ -127,6 +129,37 @@ def test_without_its_database_the_service_ends_and_its_tests_fail(tmp_path, even
         with running(tmp_path, variables, "uvicorn", "web:app", "--port", "0") as service:
             assert service.process.wait(TIMEOUT) != 0
     assert "(start_timeout): listener 'sales' waits for its database" in service.log
+
+
+@pytest.mark.postgres
+def test_the_service_starts_after_a_failover_while_the_first_host_is_silent(
+    tmp_path, dsn, silent_host, event_store_server
+):
+    page = (ROOT / "docs/operations/postgres.md").read_text("utf-8")
+    (options,) = re.findall(r"\?host=db1,db2&port=5432,5432(&.+)'", page)
+    first = silent_host()
+    second = urlsplit(dsn)
+    hosts = f"host=127.0.0.1,127.0.0.1&port={first.port},{second.port}"
+    variables = {
+        "TRIO_EXTREME_URL": url_of(event_store_server),
+        "DATABASE_URL": f"postgresql://{second.username}:{second.password}@{second.path}?{hosts}{options}",
+    }
+    # With this `timeout`, only the manual's `connect_timeout` leaves the first host before `start_timeout`.
+    save_service(
+        tmp_path,
+        ("PostgresCheckpoints(DSN, setup=SETUP)\nwanted", "PostgresCheckpoints(DSN, setup=SETUP, timeout=60)\nwanted"),
+    )
+    with serving(tmp_path, variables, *COMMANDS["asyncio"]) as (replica, client):
+        replica.until(lambda: "Application startup complete" in replica.log)
+        assert first.count_logins() > 0
+        assert order(client, "1").json() == 1
+        replica.until(lambda: client.get("/sales").json() == [["tea", 1]])
+
+
+def test_the_guide_and_the_example_leave_time_for_a_silent_host():
+    paths = ["docs/guides/asyncio.md", "examples/asyncio_service/web.py"]
+    limits = {path: re.findall(r"start_timeout=(\d+)", (ROOT / path).read_text("utf-8")) for path in paths}
+    assert limits == {path: ["30"] for path in paths}
 
 
 @pytest.mark.long
