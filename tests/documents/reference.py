@@ -56,7 +56,7 @@ MODULES = {
 """The other public modules, each with its introduction."""
 
 FACES = {
-    "aio": ("[For asyncio](../guides/asyncio.md).", []),
+    "aio": ("[For asyncio](../guides/asyncio.md).", ["lifespan"]),
     "blocking": (
         "[For blocking code](../guides/blocking.md), without `await`.",
         ["CancelScope", "move_on_after", "fail_after"],

@@ -50,11 +50,12 @@ class Client:
 
 
 @pytest.fixture(autouse=True)
-def signals(monkeypatch):
-    """The signals that the example raises. A real one would stop pytest as soon as a scenario fails."""
+def signals():
+    """The signals that the example raises. Like a web server, the test has a handler for SIGTERM."""
     raised = []
-    monkeypatch.setattr(signal, "raise_signal", raised.append)
-    return raised
+    previous = signal.signal(signal.SIGTERM, lambda number, _: raised.append(number))
+    yield raised
+    signal.signal(signal.SIGTERM, previous)
 
 
 @pytest.fixture
