@@ -47,6 +47,8 @@ TOPICS = {
 MODULES = {
     "embedded": "The [embedded node](embedded.md).",
     "testing": "[Helpers for tests](../guides/testing.md). The pytest fixtures need no import.",
+    "testing.aio": "[Helpers for tests](../guides/testing.md#unit-test-a-handler) under asyncio.",
+    "testing.blocking": "[Helpers for tests](../guides/testing.md#unit-test-a-handler) of blocking code.",
     "checkpoints": "For [checkpoint stores of your own](../guides/own-stores.md).",
     "checkpoints.sqlalchemy": "For [read models through SQLAlchemy](../guides/orm.md#sqlalchemy).",
     "checkpoints.django": "For [read models through Django](../guides/orm.md#django).",

@@ -41,7 +41,8 @@ from trio_extreme.testing.threaded import EventStoreServer
 RELEASED = Path(__file__).with_name("released")
 FACES = [".aio", ".blocking"]
 STORES = [".checkpoints", ".checkpoints.django", ".checkpoints.sqlalchemy"]
-MODULES = ["", ".embedded", ".testing", ".telemetry", ".messages", ".errors", ".copying", *STORES, *FACES]
+TESTING = [".testing", ".testing.aio", ".testing.blocking"]
+MODULES = ["", ".embedded", *TESTING, ".telemetry", ".messages", ".errors", ".copying", *STORES, *FACES]
 """Every module that the documents import from."""
 UNEXPORTED = {
     "trio_extreme.embedded.Node.faults": Faults,
@@ -75,7 +76,7 @@ SPECIAL = {
 
 def interface():
     """Return what users can name or call."""
-    table = {f"trio_extreme{module}": None for module in [*FACES, *STORES[1:]]}
+    table = {f"trio_extreme{module}": None for module in [*FACES, *STORES[1:], *TESTING[1:]]}
     for path, kind in UNEXPORTED.items():
         table |= describe(path, kind)
         # The attribute that leads to the object is recorded with its owner.

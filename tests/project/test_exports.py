@@ -30,6 +30,8 @@ PUBLIC_MODULES = [
     ".embedded",
     ".telemetry",
     ".testing",
+    ".testing.aio",
+    ".testing.blocking",
 ]
 METHODS = {name: method for name, method in inspect.getmembers(Connection, callable) if not name.startswith("_")}
 
