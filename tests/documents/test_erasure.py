@@ -25,6 +25,7 @@ from trio_extreme import (
     open_connection,
 )
 from trio_extreme.embedded import open_node
+from trio_extreme.testing import open_scratch_db, recorded
 
 __all__ = ["dsn", "postgres"]
 
@@ -207,6 +208,14 @@ async def test_a_listener_that_is_not_told_keeps_the_row_until_a_rebuild(source,
         assert await library.rebuild() == (PEOPLE if source.stream == ALL else KEPT)
         await library.scavenge()
         assert await library.rebuild() == KEPT
+
+
+async def test_a_link_to_an_event_that_has_only_expired_keeps_the_row(tmp_path):
+    handlers = handlers_of(ON_CATEGORY, "?")
+    async with open_scratch_db(SqliteCheckpoints(tmp_path / "library.db", setup=SETUP)) as db:
+        await handlers(recorded("Named", "Ana", stream="profile-1"), db)
+        await handlers(recorded("$>", b"1@profile-1", stream="$ce-profile", metadata={"$o": "profile-1"}), db)
+        assert await db.fetchall("SELECT * FROM profiles") == [("profile-1", "Ana")]
 
 
 @pytest.mark.postgres

@@ -39,9 +39,6 @@ class ScratchDb:
             if error is None:
                 # This is a call of its own, because the closing cannot be cancelled.
                 await self._call(self._home, partial(send_remaining, self._db)).wait()
-        except BaseException as failure:
-            error = failure
-            raise
         finally:
             await close_home(self._call, self._keeper, error)  # noqa: ASYNC102 - no Trio
 
