@@ -61,7 +61,9 @@ def test_every_version_is_listed():
 
 def test_every_logger_is_listed():
     sources = "".join(path.read_text("utf-8") for path in Path(trio_extreme.__file__).parent.rglob("*.py"))
-    loggers = set(re.findall(r'^logger = logging.getLogger\("(trio_extreme\.\w+)"\)$', sources, re.MULTILINE))
+    loggers = set(
+        re.findall(r'^(?:logger = logging.getLogger\(|_LOGGER_NAME = )"(trio_extreme\.\w+)"', sources, re.MULTILINE)
+    )
     assert set(re.findall(r"^\| `(trio_extreme\.\w+)` \|", read_page("observability"), re.MULTILINE)) == loggers
 
 

@@ -5,7 +5,19 @@ from random import Random
 import pytest
 import trio
 
-from trio_extreme import Credentials, NewEvent, OutcomeUnknown, ScavengeStatus, Settings, open_connection
+from trio_extreme import (
+    ALL,
+    Credentials,
+    Filter,
+    Listener,
+    MemoryCheckpoints,
+    NewEvent,
+    OutcomeUnknown,
+    ScavengeStatus,
+    Settings,
+    open_connection,
+    run_listeners,
+)
 from trio_extreme.embedded import User, open_node
 
 
@@ -78,3 +90,25 @@ async def test_a_node_with_a_clock_and_a_seed_writes_the_same_log(autojump_clock
     first = await write_log()
     assert len(first) > 1
     assert await write_log() == first
+
+
+@pytest.mark.parametrize(("filter_", "times"), [(None, 3), (Filter.by_stream("order-"), 1)])
+async def test_resolving_the_links_of_the_log_repeats_events_unless_a_filter_names_the_streams(
+    autojump_clock, filter_, times
+):
+    """docs/reference/listener-details.md."""
+
+    async def handle(event):
+        types.append(event.type)
+
+    types = []
+    async with (
+        open_node(port=None, version="23.10", projections=True) as node,
+        open_connection(node.settings, connect=node.connect) as conn,
+    ):
+        await conn.append("order-1", [NewEvent("Opened"), NewEvent("Placed")])
+        await node.wait_for_projections()
+        listener = Listener(conn, ALL, handle, checkpoints=MemoryCheckpoints(), filter=filter_, resolve_links=True)
+        async with run_listeners(listener) as running:
+            await running.settle()
+    assert types.count("Placed") == times
