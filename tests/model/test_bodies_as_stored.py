@@ -510,6 +510,32 @@ def test_the_error_is_still_that_of_pydantic(kind):
     assert (caught.value.title, caught.value.error_count()) == ("Body", 1)
 
 
+@pytest.mark.parametrize(
+    ("data", "reason"),
+    [
+        (b'{"amount": hunter2}', "expected value at line 1 column 12"),
+        (b'{"amount": "hunter2', "EOF while parsing a string at line 1 column 19"),
+        (b'{"amount": 1}\nhunter2', "trailing characters at line 2 column 1"),
+    ],
+)
+def test_the_error_has_the_reason_of_the_json_parser(data, reason):
+    with pytest.raises(UnreadableEvent) as caught:
+        recorded("Paid", data).parse(Paid)
+    assert f"Paid is refused (json_invalid: {reason});" in str(caught.value)
+    assert "hunter2" not in str(caught.value)
+
+
+def refuse_as_json(value):
+    raise PydanticCustomError("json_invalid", "{error}", {"error": value})
+
+
+@pytest.mark.parametrize(("validator", "kind"), [(int, "value_error"), (refuse_as_json, "json_invalid")])
+def test_the_error_has_no_reason_of_a_validator(validator, kind):
+    with pytest.raises(UnreadableEvent) as caught:
+        parse_value(Annotated[str, AfterValidator(validator)], '"hunter2"')
+    assert f"is refused ({kind});" in str(caught.value)
+
+
 def test_an_error_of_an_upgrade_names_the_event():
     types = EventTypes()
     types.add(Paid, older={"Old": lambda old: {"amount": int(old["sum"])}})
