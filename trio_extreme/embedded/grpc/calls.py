@@ -24,6 +24,9 @@ from trio_extreme.grpc.messages import Method
 MAX_MESSAGE = 17 * 1024 * 1024
 """Bytes of a message that servers take."""
 
+_MAX_TEXT = 2000
+"""Bytes of a text in a trailer. Encoding a header takes quadratic time, in which the node answers nobody."""
+
 _HEADERS = {":status": "200", "content-type": "application/grpc"}
 _UNZIP: Mapping[str, Callable[[bytes], bytes]] = {"gzip": gzip.decompress, "deflate": zlib.decompress}
 
@@ -100,9 +103,11 @@ class Call:
             await self._send_headers()
             trailers = {"grpc-status": "0"}
         else:
-            details = quote(failure.details, safe=" !\"#$&'()*+,-./:;<=>?@[\\]^_`{|}~")
-            trailers = {**failure.trailers, "grpc-status": str(failure.status), "grpc-message": details}
-        if not all(value.isascii() and value.isprintable() for value in trailers.values()):
+            details = quote(shorten(failure.details), safe=" !\"#$&'()*+,-./:;<=>?@[\\]^_`{|}~")
+            # A binary value would become unreadable, so `v2/errors.py` limits it.
+            trailers = {key: text if key.endswith("-bin") else shorten(text) for key, text in failure.trailers.items()}
+            trailers |= {"grpc-status": str(failure.status), "grpc-message": details}
+        if failure is not None and not all(text.isascii() and text.isprintable() for text in failure.trailers.values()):
             # A server's handler fails when it puts such a name of a stream or group into a trailer.
             if self._has_answered:
                 self._request.reset(ErrorCodes.INTERNAL_ERROR)
@@ -133,3 +138,12 @@ class Call:
         taken = bytes(buffer[:size])
         del buffer[:size]
         return taken
+
+
+def shorten(text: str) -> str:
+    """Return a text that fits into a trailer. Clients recognize errors by both ends, so the middle is left out."""
+    data = text.encode()
+    if len(data) <= _MAX_TEXT:
+        return text
+    kept = (_MAX_TEXT - len("...")) // 2
+    return f"{data[:kept].decode(errors='ignore')}...{data[-kept:].decode(errors='ignore')}"

@@ -12,7 +12,7 @@ import trio
 from h2.errors import ErrorCodes
 
 from trio_extreme.embedded.grpc import information, operations, persistent, projections, reading, users, writing
-from trio_extreme.embedded.grpc.calls import Call
+from trio_extreme.embedded.grpc.calls import Call, shorten
 from trio_extreme.embedded.grpc.connection import GrpcConnection
 from trio_extreme.embedded.grpc.core import Core
 from trio_extreme.embedded.grpc.errors import handler_failed
@@ -90,7 +90,7 @@ class GrpcServer:
         if headers.get(":method") != "POST" or is_missing:
             return {":status": "404", **common}
         if kind.partition(";")[0] not in ("application/grpc", "application/grpc+proto"):
-            text = f"'{kind}' is not supported" if "content-type" in headers else "is missing from the request"
+            text = f"'{shorten(kind)}' is not supported" if "content-type" in headers else "is missing from the request"
             failure = {"grpc-status": str(Status.INTERNAL), "grpc-message": f"Content-Type {text}."}
             return {":status": "415", **common, **failure}
         return None
