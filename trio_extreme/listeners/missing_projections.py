@@ -1,4 +1,7 @@
-"""Warns if a listener's stream is one that a standard projection should have written, and does not exist."""
+"""Warns if a listener's stream is one that a standard projection should have written, and does not exist.
+
+It also warns of an empty index whose category has a hyphen.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +14,7 @@ import trio
 from trio_extreme.client.connection import Connection
 from trio_extreme.engine.background import background_check
 from trio_extreme.errors import projection_of
+from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import Credentials
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.reminders import PATIENCE
@@ -19,23 +23,48 @@ logger = logging.getLogger("trio_extreme.listeners")
 
 
 @asynccontextmanager
-async def expecting_stream(conn: Connection, stream: str, credentials: Credentials | None) -> AsyncIterator[None]:
+async def expecting_stream(
+    conn: Connection, stream: str, credentials: Credentials | None, filter: Filter | None = None
+) -> AsyncIterator[None]:
     """Look once during the block. That is after a minute, because a new service has no events at first."""
+    index = filter.prefixes[0] if filter is not None and filter.by == "index" else ""
+    advice = _advise_on_hyphen(index, "$idx-ce-") if index else _advise_on_hyphen(stream, "$ce-")
 
-    async def look() -> None:
+    async def look_at_index() -> None:
+        await trio.sleep(PATIENCE)
+        with background_check("an index"):
+            if not [event async for event in conn.read_all(count=1, filter=filter, credentials=credentials)]:
+                logger.warning("a listener waits for index %r, which is empty; %s", index, advice)
+
+    async def look_at_stream() -> None:
         await trio.sleep(PATIENCE)
         with background_check("a projection's stream"):
-            if await conn.last_number(stream, credentials=credentials) is None:
-                logger.warning(
-                    "a listener waits for stream %r, which does not exist; if it should have events, enable the "
-                    "server's projection %s, which writes it",
-                    *(stream, projection_of(stream)),
-                )
+            if await conn.last_number(stream, credentials=credentials) is not None:
+                return
+            msg = "a listener waits for stream %r, which does not exist; "
+            if advice:
+                msg += "%s. If the server's projection %s splits names elsewhere, check that it is running"
+                logger.warning(msg, stream, advice, projection_of(stream))
+            else:
+                msg += "if it should have events, enable the server's projection %s, which writes it"
+                logger.warning(msg, stream, projection_of(stream))
 
-    if projection_of(stream) is None:
+    if projection_of(stream) is None and not advice:
         yield
         return
     async with open_plain_nursery() as nursery:
-        nursery.start_soon(look)
+        nursery.start_soon(look_at_index if index else look_at_stream)
         yield
         nursery.cancel_scope.cancel()
+
+
+def _advise_on_hyphen(name: str, prefix: str) -> str:
+    """Return advice if a name is this prefix and a category with a hyphen, or else an empty text."""
+    category = name.removeprefix(prefix)
+    if not name.startswith(prefix) or "-" not in category:
+        return ""
+    shorter = prefix + category.partition("-")[0]
+    return (
+        f"by default a category ends at the first hyphen, so use {shorter!r}, or listen to ALL with "
+        f"Filter.by_stream({category + '-'!r})"
+    )

@@ -118,8 +118,8 @@ class Source:
         return self.beginning if before_start is None else before_start
 
     def expected(self) -> AbstractAsyncContextManager[None]:
-        """Return a context manager that warns if a projection has not written the stream."""
-        return expecting_stream(self.conn, self.stream, self._credentials)
+        """Return a context manager that warns if the server has not written the stream or the index."""
+        return expecting_stream(self.conn, self.stream, self._credentials, self.filter)
 
     def unless_offline(self, state: ListenerState) -> ListenerState:
         """Return OFFLINE instead of a state that needs the server, if there is none."""

@@ -1,0 +1,72 @@
+"""By default a category ends at the first hyphen, so `$ce-shopping-cart` stays empty."""
+
+import pytest
+import trio
+
+from tests.support.listening import Seen, listen
+from trio_extreme import ALL, Filter, GroupListener, NewEvent, open_connection, run_listeners
+from trio_extreme.embedded import open_node
+
+ADVICE = "by default a category ends at the first hyphen, so use '{}shopping', or listen to ALL with Filter.by_stream"
+
+
+@pytest.fixture
+async def conn(autojump_clock):
+    async with (
+        open_node(version="26.1", port=None, projections=True) as node,
+        open_connection(node.settings, connect=node.connect) as conn,
+    ):
+        await conn.append("shopping-cart-7", NewEvent.json("Cart-Opened", {}))
+        await node.wait_for_projections()
+        yield conn
+
+
+async def warnings_of(caplog, *listeners):
+    async with run_listeners(*listeners):
+        await trio.sleep(59)
+        assert caplog.messages == []
+        await trio.sleep(120)
+    return caplog.messages
+
+
+async def test_a_listener_to_the_stream_is_told_about_the_hyphen(conn, caplog):
+    (warning,) = await warnings_of(caplog, listen(conn, Seen(), "$ce-shopping-cart"))
+    assert f"'$ce-shopping-cart', which does not exist; {ADVICE.format('$ce-')}('shopping-cart-')" in warning
+    assert "enable" not in warning
+
+
+async def test_a_group_listener_is_told_about_the_hyphen(conn, caplog):
+    await conn.create_persistent("$ce-shopping-cart", "carts")
+    (warning,) = await warnings_of(caplog, GroupListener(conn, "$ce-shopping-cart", "carts", Seen()))
+    assert ADVICE.format("$ce-") in warning
+
+
+async def test_a_listener_to_the_index_is_told_about_the_hyphen(conn, caplog):
+    (warning,) = await warnings_of(caplog, listen(conn, Seen(), ALL, filter=Filter.by_index("$idx-ce-shopping-cart")))
+    assert f"'$idx-ce-shopping-cart', which is empty; {ADVICE.format('$idx-ce-')}('shopping-cart-')" in warning
+
+
+async def test_the_advice_leads_to_the_events(conn, caplog):
+    handlers = [Seen() for _ in range(3)]
+    assert not await warnings_of(
+        caplog,
+        listen(conn, handlers[0], "$ce-shopping"),
+        listen(conn, handlers[1], ALL, filter=Filter.by_index("$idx-ce-shopping")),
+        listen(conn, handlers[2], ALL, filter=Filter.by_stream("shopping-cart-")),
+    )
+    assert [len(each.checkpoints) for each in handlers] == [1, 1, 1]
+
+
+async def test_other_names_are_not_blamed_on_a_hyphen(conn, caplog):
+    await conn.append("$ce-split-elsewhere", NewEvent("$>", b"0@shopping-cart-7"))
+    filters = [
+        Filter.by_index("$idx-ce-order"),
+        Filter.by_index("$idx-et-Cart-Closed"),
+        Filter.by_stream("$idx-ce-a-b"),
+    ]
+    (warning,) = await warnings_of(
+        caplog,
+        *[listen(conn, Seen(), stream) for stream in ("$ce-split-elsewhere", "$et-Cart-Closed", "shopping-cart-8")],
+        *[listen(conn, Seen(), ALL, filter=each) for each in filters],
+    )
+    assert "enable the server's projection $by_event_type" in warning
