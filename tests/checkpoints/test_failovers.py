@@ -15,6 +15,7 @@ from tests.checkpoints.drivers import DRIVERS, each_driver, inserting, replicas
 from tests.checkpoints.test_drivers import LIVE, LOCKS, OFFLINE, OTHERS, WAITING, role, settings, shop
 from tests.support.postgres import PASSWORD, SilentHost, free_port
 from trio_extreme import CheckpointError, PostgresCheckpoints
+from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints
 
 __all__ = ["role", "settings", "shop"]
@@ -146,6 +147,46 @@ def test_lists_of_different_lengths_are_reported_by_the_driver(start, postgres):
     address = address_of(postgres.port, postgres.port).replace("host=", "host=127.0.0.1,")
     replica = start(store=PostgresCheckpoints(address))
     replica.until(lambda: "could not match 2 port numbers to 3 hosts" in str(replica.status.last_error))
+
+
+# --- the answers of several hosts
+
+
+def test_the_error_has_the_answer_of_each_host(start, shop, role, postgres):
+    shop.query("ALTER ROLE clerk CONNECTION LIMIT 0")
+    closed = free_port()
+    login = urlsplit(role).netloc.partition("@")[0]
+    started = []
+    for name, driver in DRIVERS.items():
+        # These two try no further host after a rejection.
+        ports = [closed, postgres.port] if name in ("asyncpg", "psycopg2") else [postgres.port, closed]
+        started.append(start(driver=driver, store=driver.store(address_of(*ports, login=login)), name=name))
+    for replica in started:
+        replica.until(lambda replica=replica: replica.status.last_error)
+        answers = str(replica.status.last_error).partition("cannot be reached: ")[2].split("; ")
+        (rejection,) = [answer for answer in answers if str(postgres.port) in answer]
+        (refusal,) = [answer for answer in answers if str(closed) in answer]
+        assert len(answers) == 2
+        assert "too many connections" in rejection
+        assert "too many connections" not in refusal
+        assert "\n" not in rejection + refusal
+
+
+@pytest.mark.parametrize("empty", ["user", "dbname"])
+@pytest.mark.parametrize(
+    ("hosts", "kind"), [("up", CheckpointError), ("up down", DatabaseUnavailable), ("down up", CheckpointError)]
+)
+async def test_no_answer_shows_a_misplaced_password(dsn, postgres, empty, hosts, kind):
+    ports = [str(postgres.port if host == "up" else free_port()) for host in hosts.split()]
+    address = f"host={','.join(['127.0.0.1'] * len(ports))} port={','.join(ports)} user=tester password={PASSWORD}"
+    with pytest.raises(CheckpointError) as caught:
+        await PostgresCheckpoints(f"{address} dbname=postgres {empty}= password=made-up-word").load("people")
+    text = str(caught.value)
+    assert "made-up-word" not in text
+    assert '"password=***' in text
+    assert all(f"port {port} failed" in text for port in ports)
+    # The last host decides whether a listener waits.
+    assert isinstance(caught.value, DatabaseUnavailable) == (kind is DatabaseUnavailable)
 
 
 # --- promotions
