@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from math import inf
 from traceback import format_tb
 from types import TracebackType
@@ -11,6 +11,7 @@ from typing import TypeVar
 
 import trio
 
+from trio_extreme.checkpoints.sql.origins import format_origin
 from trio_extreme.listeners.handler_errors import HandlerErrors
 from trio_extreme.listeners.stalls import HANDLER, Waits, describe
 from trio_extreme.net.reminders import PATIENCE, Reminder
@@ -130,15 +131,28 @@ class Tracebacks:
 def _traceback(error: BaseException) -> str:
     """Return the traceback of an error and its causes, without their texts, which may quote the event's data."""
     parts: list[str] = []
-    each: BaseException | None = error
-    while each is not None and len(parts) < _MAX_CHAIN:
+    for each in _chain(error):
         frames = "".join(format_tb(_without_own_frames(each.__traceback__)))
-        parts.append(f"Traceback (most recent call last):\n{frames}{type(each).__name__}")
+        parts.append(f"Traceback (most recent call last):\n{frames}{type(each).__name__}{format_origin(each)}")
+    return "\n\nThat led to:\n\n".join(reversed(parts))
+
+
+def deferred_at(error: BaseException) -> str:
+    """Return the lines to append to a message without a traceback, if a deferred statement has caused an error."""
+    return next(filter(None, map(format_origin, _chain(error))), "")
+
+
+def _chain(error: BaseException) -> Iterator[BaseException]:
+    """Yield an error and its causes. The cause of a group is its first error."""
+    each: BaseException | None = error
+    for _ in range(_MAX_CHAIN):
+        if each is None:
+            return
+        yield each
         if isinstance(each, BaseExceptionGroup):
             each = each.exceptions[0]
         else:
             each = each.__cause__ if each.__suppress_context__ else each.__context__
-    return "\n\nThat led to:\n\n".join(reversed(parts))
 
 
 def _without_own_frames(traceback: TracebackType | None) -> TracebackType | None:

@@ -1,0 +1,52 @@
+"""Remembers where a program has deferred a statement, because the traceback of its error does not show that.
+
+An origin has no frames and no SQL, so it keeps no event alive, and shows none of an event's data.
+"""
+
+from __future__ import annotations
+
+import sys
+from traceback import FrameSummary, StackSummary
+from types import CodeType, FrameType
+from typing import TypeAlias
+
+Origin: TypeAlias = list[tuple[CodeType, int]]
+"""The code and the line of each of the program's innermost frames, beginning with the call of `defer`."""
+
+_MAX_FRAMES = 3
+
+_OWN = "trio_extreme."
+
+_CALLERS_OF_PROGRAM = (_OWN, "trio.", "asyncio.")
+"""The modules that call handlers, and that run the tasks which handlers start."""
+
+_ATTRIBUTE = "_trio_extreme_origin"
+
+
+def find_origin() -> Origin:
+    """Return the origin of the statement that is being deferred. Only `SqlTransaction.defer` may call this."""
+    frame: FrameType | None = sys._getframe(2)
+    while frame is not None and str(frame.f_globals.get("__name__")).startswith(_OWN):
+        frame = frame.f_back
+    origin: Origin = []
+    while frame is not None and not str(frame.f_globals.get("__name__")).startswith(_CALLERS_OF_PROGRAM):
+        origin.append((frame.f_code, frame.f_lineno))
+        if len(origin) == _MAX_FRAMES:
+            break
+        frame = frame.f_back
+    return origin
+
+
+def attach_origin(error: Exception, origin: Origin) -> None:
+    """Store the origin of a failed statement in its error."""
+    # With code objects, the error could not be pickled.
+    setattr(error, _ATTRIBUTE, [(code.co_filename, line, code.co_name) for code, line in reversed(origin)])
+
+
+def format_origin(error: BaseException) -> str:
+    """Return the lines to append to a message, or an empty text unless a deferred statement has raised the error."""
+    places = vars(error).get(_ATTRIBUTE)
+    if not places:
+        return ""
+    frames = "".join(StackSummary.from_list([FrameSummary(*place) for place in places]).format())
+    return f"\nThe failed statement was deferred at (most recent call last):\n{frames.rstrip()}"
