@@ -29,8 +29,12 @@ class InVisits(InTurn):
 
     async def __call__(self, events: list[Event], *more: Any) -> object:
         (db,) = more
+        if len(events) == 1 or not issubclass(type(db), SqlTransaction):
+            return await super().__call__(events, db)
+        # If the batch fails, only the failure of the event's own transaction is logged.
+        db._deferred.needs_origins = False
         caller = find_caller()
-        if caller is None or len(events) == 1 or not issubclass(type(db), SqlTransaction):
+        if caller is None:
             return await super().__call__(events, db)
         left = deque(events)
         calls: deque[_Call] = deque()
