@@ -6,6 +6,7 @@ import trio
 from tests.support.listening import Seen, listen
 from trio_extreme import ALL, Filter, GroupListener, NewEvent, open_connection, run_listeners
 from trio_extreme.embedded import open_node
+from trio_extreme.embedded.grpc import indexes
 
 ADVICE = "by default a category ends at the first hyphen, so use '{}shopping', or listen to ALL with Filter.by_stream"
 
@@ -70,3 +71,11 @@ async def test_other_names_are_not_blamed_on_a_hyphen(conn, caplog):
         *[listen(conn, Seen(), ALL, filter=each) for each in filters],
     )
     assert "enable the server's projection $by_event_type" in warning
+
+
+async def test_an_index_that_has_events_gets_no_warning(conn, caplog, monkeypatch):
+    # This node stands for a server that splits names elsewhere: it takes `shopping` for the category of this index.
+    monkeypatch.setattr(indexes, "_BY_CATEGORY", "$idx-ce-my-")
+    seen = Seen()
+    assert not await warnings_of(caplog, listen(conn, seen, ALL, filter=Filter.by_index("$idx-ce-my-shopping")))
+    assert len(seen.checkpoints) == 1
