@@ -6,6 +6,7 @@ An origin has no frames and no SQL, so it keeps no event alive, and shows none o
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterable
 from traceback import FrameSummary, StackSummary
 from types import CodeType, FrameType
 from typing import TypeAlias
@@ -37,16 +38,17 @@ def find_origin() -> Origin:
     return origin
 
 
-def attach_origin(error: Exception, origin: Origin) -> None:
-    """Store the origin of a failed statement in its error."""
+def attach_origins(error: Exception, origins: Iterable[Origin]) -> None:
+    """Store in an error where its statement was deferred. There are several origins if any of them may have failed."""
     # With code objects, the error could not be pickled.
-    setattr(error, _ATTRIBUTE, [(code.co_filename, line, code.co_name) for code, line in reversed(origin)])
+    stacks = [[(code.co_filename, line, code.co_name) for code, line in reversed(each)] for each in origins if each]
+    setattr(error, _ATTRIBUTE, stacks)
 
 
 def format_origin(error: BaseException) -> str:
     """Return the lines to append to a message, or an empty text unless a deferred statement has raised the error."""
-    places = vars(error).get(_ATTRIBUTE)
-    if not places:
+    stacks = vars(error).get(_ATTRIBUTE)
+    if not stacks:
         return ""
-    frames = "".join(StackSummary.from_list([FrameSummary(*place) for place in places]).format())
-    return f"\nThe failed statement was deferred at (most recent call last):\n{frames.rstrip()}"
+    texts = ["".join(StackSummary.from_list([FrameSummary(*place) for place in stack]).format()) for stack in stacks]
+    return "\nThe failed statement was deferred at (most recent call last):\n" + "or at:\n".join(texts).rstrip()
