@@ -26,6 +26,7 @@ from trio_extreme.listeners.run import Run
 from trio_extreme.listeners.source import has_server
 from trio_extreme.listeners.stalls import Waits
 from trio_extreme.listeners.status import ListenerState, ListenerStatus, Rate
+from trio_extreme.listeners.supervised import Supervised
 from trio_extreme.listeners.undeclared import DecodeRetries
 from trio_extreme.model.events import PersistentEvent
 from trio_extreme.model.groups import NakAction
@@ -38,7 +39,7 @@ from trio_extreme.reading.persistent import PersistentSubscription
 _RETRY_THEN_PARK = Retry(then=Park())
 
 
-class GroupListener:
+class GroupListener(Supervised):
     """Consumes a persistent subscription: calls `handle` for each event, and acks the event when the handler returns.
 
     The API calls a persistent subscription a group. The group must exist before you start the listener.
