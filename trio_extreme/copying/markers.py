@@ -27,9 +27,6 @@ from trio_extreme.errors import BadRequest, CheckpointError, InvalidArgument, Se
 from trio_extreme.model.events import YEAR_1970, LogEvent
 from trio_extreme.model.values import Position
 
-MOVED = ":moved"
-"""The end of a marker's name."""
-
 FORMAT = 2
 
 Landmarks: TypeAlias = dict[Position, str]

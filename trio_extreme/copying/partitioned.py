@@ -6,9 +6,10 @@ import json
 from collections.abc import Awaitable, Callable
 
 from trio_extreme.checkpoints.base import Checkpoints
+from trio_extreme.checkpoints.row_names import row_name
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
 from trio_extreme.errors import CheckpointError
-from trio_extreme.listeners.partitions.layouts import SINGLE, row_name, split_layout
+from trio_extreme.listeners.partitions.layouts import SINGLE, split_layout
 
 _START = '["format 3, '
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import re
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
@@ -11,6 +10,7 @@ import trio
 
 from trio_extreme.checkpoints.base import MemoryCheckpoints
 from trio_extreme.checkpoints.file import FileCheckpoints
+from trio_extreme.checkpoints.row_names import owner_of
 from trio_extreme.checkpoints.sql.postgres.other_schemas import load_from_other_schemas
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.checkpoints.sql.session import Session
@@ -21,9 +21,6 @@ from trio_extreme.listeners.partitions.layouts import split_layout
 from trio_extreme.model.values import END
 
 logger = logging.getLogger("trio_extreme.listeners")
-
-_NOT_A_LISTENER = re.compile(r":(partition:[0-9]+|moved)\Z")
-"""The rows of further partitions, and the markers of `translate`."""
 
 
 async def list_checkpoints(store: Any, name: str) -> dict[str, str]:
@@ -52,7 +49,7 @@ async def report_new_name(
         unused = [
             name
             for name, text in ({} if neighbours is None else await load_all()).items()
-            if name not in (neighbours or ()) and not _NOT_A_LISTENER.search(name) and _is_alike(text, options)
+            if name not in (neighbours or ()) and owner_of(name).partition == 0 and _is_alike(text, options)
         ]
     except Exception as error:  # noqa: BLE001 - the list only improves a message, so the listener can do without it
         logger.debug("listener %r cannot list the checkpoints of its store: %s", options.name, type(error).__name__)

@@ -1,7 +1,7 @@
 """The rows of a listener with partitions, and the partition of an event. Both are stored data: format 3.
 
-Each partition has a row in the table of checkpoints: partition 0 under the listener's name, the others under
-`NAME:partition:1` and so on. A row means: all events of this partition up to this checkpoint are handled.
+Each partition has a row in the table of checkpoints, which `checkpoints/row_names.py` names. A row means: all events of
+this partition up to this checkpoint are handled.
 
 Its text is `format 3, 16 partitions by key stream.2: 41@people`, which names the layout. So a transaction that moves a
 row from the text it saw last also fails if the layout has changed, and a listener without partitions cannot mistake the
@@ -67,14 +67,6 @@ class Stored(NamedTuple):
     #: The text of each partition, without the prefix.
     texts: tuple[str, ...]
     checkpoints: tuple[Any, ...]
-
-
-def row_prefix(name: str) -> str:
-    return f"{name}:partition:"
-
-
-def row_name(name: str, number: int) -> str:
-    return f"{row_prefix(name)}{number}" if number else name
 
 
 def split_layout(text: str) -> tuple[Layout, str]:

@@ -11,6 +11,7 @@ from typing import Any
 import trio
 
 from trio_extreme.checkpoints.base import CheckpointMoved, DatabaseUnavailable
+from trio_extreme.checkpoints.row_names import row_name
 from trio_extreme.checkpoints.sql.errors import DEADLOCK, code_of
 from trio_extreme.checkpoints.sql.postgres.pool import Borrower
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
@@ -20,7 +21,7 @@ from trio_extreme.listeners.dead_letters.monitor import LOOKING
 from trio_extreme.listeners.dead_letters.queues import KeyRange
 from trio_extreme.listeners.dispatch import Dispatcher
 from trio_extreme.listeners.partitions.feeds import Feeds, Queue, index_after
-from trio_extreme.listeners.partitions.layouts import Layout, Stored, row_name
+from trio_extreme.listeners.partitions.layouts import Layout, Stored
 from trio_extreme.listeners.partitions.options import Options
 from trio_extreme.listeners.partitions.rows import RowWatch
 from trio_extreme.listeners.progress import is_before

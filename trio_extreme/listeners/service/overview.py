@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import json
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from trio_extreme.checkpoints.row_names import owner_of
 from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable, Row
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.checkpoints.sql.session import Session
 from trio_extreme.checkpoints.sql.statuses import StatusTable
 from trio_extreme.checkpoints.sql.store import OBSERVER, SqlCheckpoints, open_session
-from trio_extreme.listeners.partitions.layouts import row_name, split_layout
+from trio_extreme.listeners.partitions.layouts import split_layout
 from trio_extreme.listeners.service.publishing import INTERVAL
 
 STALE_AFTER = 3 * INTERVAL
@@ -69,9 +70,7 @@ async def load_overview(store: SqlCheckpoints[Any]) -> Overview:
     for view in views:
         reports[view.listener].append(view)
     partitions = {name: split_layout(text)[0].partitions for name, text in texts.items() if text}
-    further = {row_name(name, number) for name, count in partitions.items() for number in range(1, count)}
-    # `translate` keeps its markers among the checkpoints.
-    names = {name for name in partitions.keys() - further if not name.endswith(":moved")} | {*reports, *letters}
+    names = {row for row in partitions if _is_first_row(row, partitions)} | {*reports, *letters}
     return Overview(
         [
             view._replace(dead_letters=None) if lacks_grant else view
@@ -81,6 +80,12 @@ async def load_overview(store: SqlCheckpoints[Any]) -> Overview:
         None if lacks_grant else letters,
         schemas,
     )
+
+
+def _is_first_row(row: str, partitions: Mapping[str, int]) -> bool:
+    """Return whether a row stands for a listener. That of a partition does so if no listener has that partition."""
+    listener, partition = owner_of(row)
+    return partition is not None and not 0 < partition < partitions.get(listener, 1)
 
 
 async def load_reports(session: Session, seconds: float = STALE_AFTER) -> list[PartitionView]:
