@@ -9,7 +9,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.sql.postgres import pool as pool_module
-from trio_extreme.checkpoints.sql.postgres.pool import Borrower, logging_in, make_room, using_pool
+from trio_extreme.checkpoints.sql.postgres.pool import PoolShare, logging_in, make_room, using_pool
 from trio_extreme.checkpoints.sql.postgres.setup import SetupBlocked
 from trio_extreme.checkpoints.transactional import StalePlan
 from trio_extreme.errors import CheckpointError
@@ -89,7 +89,7 @@ class User:
     def __init__(self, nursery, pool, limit):
         self.main = Session(Connection(pool.database))
         self.refusals, self.errors, self.sessions, self._scopes = [], [], [], []
-        self.borrower = Borrower(pool, self.main, limit, self.refusals.append)
+        self.borrower = PoolShare(pool, self.main, limit, self.refusals.append)
         self._nursery = nursery
 
     async def begin(self, count=1, *, wait=0.2):

@@ -15,7 +15,7 @@ from tests.support.listening import run_for, running
 from trio_extreme import ALL, STOP, CheckpointError, run_listeners
 from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable, Row, Summary
 from trio_extreme.listeners.dead_letters import monitor, queues
-from trio_extreme.listeners.dead_letters.monitor import Monitor, QueueFull
+from trio_extreme.listeners.dead_letters.monitor import DeadLetterMonitor, QueueFull
 from trio_extreme.listeners.dead_letters.reading import OtherEvent, ServerBehind, read_again, report_found
 from trio_extreme.listeners.dead_letters.schedule import Schedule
 from trio_extreme.operations.reading import RECREATION_TIMEOUT
@@ -90,7 +90,7 @@ def table(monkeypatch):
 
 @pytest.fixture
 def watch(table):
-    watch = Monitor("balances", None, "stream.2", has_policy=True)
+    watch = DeadLetterMonitor("balances", None, "stream.2", has_policy=True)
     watch.observers.add(Mock())
     return watch
 
@@ -101,7 +101,7 @@ async def poll(watch, after=2):
 
 
 async def test_a_poll_needs_the_policy_and_its_time(watch, table):
-    await poll(Monitor("balances", None, "stream.2", has_policy=False))
+    await poll(DeadLetterMonitor("balances", None, "stream.2", has_policy=False))
     for seconds in (0, 1.5, 0.5):
         await poll(watch, seconds)
     assert table.summary.call_count == 2

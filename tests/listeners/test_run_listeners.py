@@ -319,7 +319,7 @@ async def test_one_row_has_the_listeners_of_a_database_until_the_block_ends(conn
         ((status,),) = query(ROWS)
         assert [each["name"] for each in json.loads(status)["listeners"]] == ["a", "b", "$all"]
         # Counting the events of the log would download them.
-        assert not stuck._runner.backlog.is_wanted
+        assert not stuck._runner.lag_counter.is_wanted
     assert query(ROWS) == []
 
 

@@ -26,7 +26,7 @@ _MAX_KEYS = 10_000
 """The most keys, and the most event types, whose call time is remembered."""
 
 
-class Backlogs:
+class KeyBacklogs:
     """The call times of one listener's keys, and the keys whose backlog is too long.
 
     `window` is the number of events that may always be overtaken. `grace` is the time for a shutdown, in seconds.

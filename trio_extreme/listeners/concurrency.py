@@ -23,7 +23,7 @@ from typing import Any
 
 import trio
 
-from trio_extreme.listeners.backlogs import Backlogs
+from trio_extreme.listeners.backlogs import KeyBacklogs
 from trio_extreme.listeners.delivery import (
     CheckpointedHandler,
     Delivery,
@@ -86,7 +86,7 @@ class ConcurrentDelivery(Delivery):
         self._run_ahead = run_ahead or inf
         self._next_index = 0
         self._in_flight: deque[_InFlight] = deque()
-        self._backlogs = Backlogs(self._window, grace)
+        self._backlogs = KeyBacklogs(self._window, grace)
         self._first_queued = trio.lowlevel.ParkingLot()
         self._key_ready = trio.lowlevel.ParkingLot()
         # `deliver` and `finish` wait here for the tasks.

@@ -61,7 +61,7 @@ class _Count(NamedTuple):
     start: Any
 
 
-class Backlog:
+class LagCounter:
     """Asks the server which events come after a listener's checkpoint. Any thread may read `count`."""
 
     def __init__(self, source: Source, is_held_up: Callable[[], bool]) -> None:
@@ -128,7 +128,7 @@ class Backlog:
 class Lag:
     """The lag of a listener without partitions. `measure` works in any thread."""
 
-    def __init__(self, source: Source, progress: Progress, delivery: Delivery, backlog: Backlog) -> None:
+    def __init__(self, source: Source, progress: Progress, delivery: Delivery, lag_counter: LagCounter) -> None:
         # The listener has delivered all that it has received, and waits for its subscription.
         self._is_receiving = False
         self._is_standby = False
@@ -144,14 +144,14 @@ class Lag:
         self._last_read: Event | None = None
         # The number of events that were received, as `Progress.handled` counts.
         self._received = 0
-        self.backlog = backlog
+        self.lag_counter = lag_counter
         self._busy = trio.lowlevel.ParkingLot()
 
     def follow(self, subscription: CatchUpSubscription[Any] | None) -> None:
         """Note that the listener has a new subscription, or none."""
         self._subscription = subscription
         self._received = self._progress.handled
-        self.backlog.forget()
+        self.lag_counter.forget()
         self._last_read = None
         if subscription is not None:
             self._events = ()
@@ -184,13 +184,13 @@ class Lag:
             jumps = self._progress.jumps
             await trio.sleep(LAG_INTERVAL)
             if self._is_receiving:
-                self.backlog.forget()
+                self.lag_counter.forget()
                 if len(self._events) > 1 and self._delivery.oldest is None:
                     # All are handled, and only a copy does not keep its whole page in memory.
                     self._events = [deepcopy(self._events[-1])]
                 await self._busy.park()
             elif received == self._received and (
-                self._source.stream != ALL or self.backlog.is_wanted or not self.oldest
+                self._source.stream != ALL or self.lag_counter.is_wanted or not self.oldest
             ):
                 await self._ask_server(jumps)
 
@@ -200,8 +200,8 @@ class Lag:
         if self._is_standby and progress.max_unstored < inf:
             # A standby has to know whether a checkpoint is overdue.
             enough = max(enough, progress.max_unstored)
-        await self.backlog.refresh(self._handled, progress.handled, progress.jumps, enough=enough)
-        count = self.backlog.count
+        await self.lag_counter.refresh(self._handled, progress.handled, progress.jumps, enough=enough)
+        count = self.lag_counter.count
         if self._is_standby and count is not None and count.first is None and count.epoch == jumps_before:
             try:
                 await self._until_next_event(count)
@@ -232,7 +232,7 @@ class Lag:
         handled = self._handled
         received = self._events
         subscription = self._subscription
-        backlog = self.backlog.count
+        backlog = self.lag_counter.count
         buffered = None if subscription is None else subscription._lag
         oldest = _first_after(handled, self._delivery.oldest, received, backlog)
         if self._source.stream == ALL:

@@ -10,7 +10,7 @@ from inspect import unwrap
 from typing import Any
 
 from trio_extreme.engine.background import background_check
-from trio_extreme.listeners.handlers import Handlers
+from trio_extreme.listeners.handlers import Handlers, name_of
 
 logger = logging.getLogger("trio_extreme.listeners")
 
@@ -42,7 +42,4 @@ def _names_of(handle: Any) -> object:
     if isinstance(handle, Handlers):
         functions = [*handle._by_type.items(), ("", handle._otherwise)]
         return {type_: _names_of(function) for type_, (function, _) in functions}
-    if isinstance(handle, partial):
-        return _names_of(handle.func)
-    named = handle if hasattr(handle, "__qualname__") else type(handle)
-    return getattr(named, "__module__", None), named.__qualname__
+    return _names_of(handle.func) if isinstance(handle, partial) else name_of(handle)

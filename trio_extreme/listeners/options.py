@@ -9,7 +9,7 @@ from typing import Any
 from trio_extreme.checkpoints.base import Checkpoints
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.listeners.concurrency import MAX_EVENTS, QUEUED_PER_WORKER
-from trio_extreme.listeners.dead_letters.monitor import Monitor
+from trio_extreme.listeners.dead_letters.monitor import DeadLetterMonitor
 from trio_extreme.listeners.delivery import MAX_CONCURRENCY, check_event_count
 from trio_extreme.listeners.error_handling import Append
 from trio_extreme.listeners.on_error import OnError
@@ -28,7 +28,7 @@ class ListenerOptions:
     #: Appends the links of `Park`.
     append: Append
     batch: int | None
-    monitor: Monitor
+    monitor: DeadLetterMonitor
 
     def __post_init__(self) -> None:
         if self.batch is not None:

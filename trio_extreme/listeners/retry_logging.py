@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from math import inf
-from traceback import format_tb
-from types import TracebackType
 from typing import TypeVar
 
 import trio
 
-from trio_extreme.checkpoints.sql.origins import format_origin
 from trio_extreme.listeners.handler_errors import HandlerErrors
 from trio_extreme.listeners.stalls import HANDLER, Waits, describe
+from trio_extreme.listeners.tracebacks import format_traceback
 from trio_extreme.net.reminders import PATIENCE, Reminder
 from trio_extreme.operations.base import UNAVAILABLE
 
@@ -26,9 +24,6 @@ RETRY_DELAY = 1.0
 
 _MAX_CHANGES = 5
 """After this many changes of the cause, only one a minute is logged: a text may differ in each attempt."""
-
-_MAX_CHAIN = 5
-"""How many errors of a chain are shown."""
 
 
 class _Series:
@@ -94,11 +89,10 @@ class Retries:
         self._series: _Series | None = None
         self._failed_at = -inf
 
-    def note(self, wait: object, error: Exception, retries: int) -> None:
-        """Note that the call with this key in `Waits.open` has failed, after this many retries."""
-        _, given = self._waits.open[wait]
-        self._waits.open[wait] = f"{HANDLER}, where attempt {retries + 1} has raised {type(error).__name__}", given
-        cause = _traceback(error)
+    def note(self, wait: object, given: object, error: Exception, retries: int) -> None:
+        """Note that the call for `given` has failed, after this many retries. `wait` is the call's key in `Waits`."""
+        self._waits.reword(wait, f"{HANDLER}, where attempt {retries + 1} has raised {type(error).__name__}")
+        cause = format_traceback(error)
         quiet = trio.current_time() - self._failed_at
         self._failed_at = trio.current_time()
         if self._series is None or (not retries and quiet >= PATIENCE):
@@ -119,46 +113,10 @@ class Tracebacks:
         self._series: _Series | None = None
 
     def note(self, event: object, error: Exception) -> None:
-        cause = _traceback(error)
+        cause = format_traceback(error)
         if self._series is None:
             self._series = _Series(cause)
         elif not self._series.is_to_be_logged(cause):
             return
         msg = "%s has the dead letter %s, whose handler raised %s\n%s\n%s"
         logger.warning(msg, self._who, event, type(error).__name__, cause, self._errors.hint(event))
-
-
-def _traceback(error: BaseException) -> str:
-    """Return the traceback of an error and its causes, without their texts, which may quote the event's data."""
-    parts: list[str] = []
-    for each in _chain(error):
-        frames = "".join(format_tb(_without_own_frames(each.__traceback__)))
-        parts.append(f"Traceback (most recent call last):\n{frames}{type(each).__name__}{format_origin(each)}")
-    return "\n\nThat led to:\n\n".join(reversed(parts))
-
-
-def deferred_at(error: BaseException) -> str:
-    """Return the lines to append to a message without a traceback, if a deferred statement has caused an error."""
-    return next(filter(None, map(format_origin, _chain(error))), "")
-
-
-def _chain(error: BaseException) -> Iterator[BaseException]:
-    """Yield an error and its causes. The cause of a group is its first error."""
-    each: BaseException | None = error
-    for _ in range(_MAX_CHAIN):
-        if each is None:
-            return
-        yield each
-        if isinstance(each, BaseExceptionGroup):
-            each = each.exceptions[0]
-        else:
-            each = each.__cause__ if each.__suppress_context__ else each.__context__
-
-
-def _without_own_frames(traceback: TracebackType | None) -> TracebackType | None:
-    """Leave out the listener's calls that lead to the handler. They differ between the first attempt and a retry."""
-    while traceback is not None and traceback.tb_next is not None:
-        if not traceback.tb_frame.f_globals.get("__name__", "").startswith(f"{__package__}."):
-            break
-        traceback = traceback.tb_next
-    return traceback

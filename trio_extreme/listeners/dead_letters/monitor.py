@@ -48,7 +48,7 @@ class QueueFull(CheckpointError):
     """A transaction was rolled back, because it would have added entries beyond the limit."""
 
 
-class Monitor:
+class DeadLetterMonitor:
     """Watches the table for one listener. Without the policy, it only checks that no entry is left behind."""
 
     def __init__(self, name: str, store: object, key_version: str, *, has_policy: bool) -> None:

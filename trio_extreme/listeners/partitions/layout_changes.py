@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from trio_extreme.checkpoints.base import CheckpointMoved
-from trio_extreme.checkpoints.sql.postgres.pool import Borrower
+from trio_extreme.checkpoints.sql.postgres.pool import PoolShare
 from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.partitions.layouts import Layout, Stored, aligned_rows
 from trio_extreme.listeners.partitions.options import Options
@@ -41,14 +41,14 @@ class Alignment:
         return not self._has_given_up
 
 
-async def store_start(options: Options, pool: Borrower) -> bool:
+async def store_start(options: Options, pool: PoolShare) -> bool:
     """Store the checkpoint that `start` asks for. Return False if another replica was faster."""
     source = options.source
     start = await source.find_end(f"listener {options.name!r}") if source.start is END else source.rebuilt
     return await _replace(options, pool, {}, options.rows_at(start))
 
 
-async def change_layout(options: Options, pool: Borrower, stored: Stored, layout: Layout) -> None:
+async def change_layout(options: Options, pool: PoolShare, stored: Stored, layout: Layout) -> None:
     """Replace rows that have no event left before the furthest one, unless they have moved since."""
     furthest = stored.texts[stored.checkpoints.index(max(stored.checkpoints))]
     former = {number: stored.layout.prefix + text for number, text in enumerate(stored.texts)}
@@ -65,7 +65,7 @@ def other_key_error(options: Options, layout: Layout) -> CheckpointError:
     )
 
 
-async def _replace(options: Options, pool: Borrower, former: dict[int, str], rows: dict[int, str]) -> bool:
+async def _replace(options: Options, pool: PoolShare, former: dict[int, str], rows: dict[int, str]) -> bool:
     """Replace all rows if they are still the former ones. Return whether they were."""
     with suppress(CheckpointMoved):
         async with pool.borrow() as session, needing_table(session), session.open_transaction(None):

@@ -13,7 +13,7 @@ import trio
 from trio_extreme.checkpoints.base import CheckpointMoved, DatabaseUnavailable
 from trio_extreme.checkpoints.row_names import row_name
 from trio_extreme.checkpoints.sql.errors import DEADLOCK, code_of
-from trio_extreme.checkpoints.sql.postgres.pool import Borrower
+from trio_extreme.checkpoints.sql.postgres.pool import PoolShare
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.checkpoints.sql.session import Move
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
@@ -28,7 +28,8 @@ from trio_extreme.listeners.progress import is_before
 from trio_extreme.listeners.retry_logging import Outage
 from trio_extreme.listeners.run import CheckpointedRun, Run
 from trio_extreme.listeners.runner import DATABASE_DELAY
-from trio_extreme.listeners.transactions import TransactionalProgress
+from trio_extreme.listeners.stalls import Waits
+from trio_extreme.listeners.transactions import LastCommit, TransactionalProgress
 from trio_extreme.model.events import Event
 
 _IDLE_TIME = 1.0
@@ -40,6 +41,10 @@ _EVENTS_AT_ONCE = 16
 """How many events are taken from the queue at a time, without `batch`."""
 
 
+class _PartitionProgress(TransactionalProgress):
+    handling = "its handler of {}, or for a connection or a lock that its transaction needs"
+
+
 @dataclass(eq=False, repr=False)
 class PartitionRow(TransactionalCheckpoints[Any]):
     """The row of one partition in one layout, as a store with a single checkpoint."""
@@ -48,7 +53,7 @@ class PartitionRow(TransactionalCheckpoints[Any]):
     layout: Layout
     number: int
     watch: RowWatch
-    pool: Borrower
+    pool: PoolShare
     #: The listener's own connection.
     main: PostgresSession
 
@@ -57,10 +62,8 @@ class PartitionRow(TransactionalCheckpoints[Any]):
 
     def new_progress(self) -> TransactionalProgress:
         source = self.options.source
-        progress = TransactionalProgress(self, self.options.name, source.stream, source.filter)
-        progress.handling = "its handler of {}, or for a connection or a lock that its transaction needs"
-        progress.waits.who = f"partition {self.number} of {progress.waits.who}"
-        return progress
+        waits = Waits(f"partition {self.number} of listener {self.options.name!r}")
+        return _PartitionProgress(self, self.options.name, source.stream, source.filter, waits)
 
     async def load(self, name: str) -> str:
         stored = await self.watch.look()
@@ -226,11 +229,13 @@ class Worker:
             self._queue = None
             self._events = ()
 
-    def check_row(self, rest: tuple[int, str] | None, stored: Stored) -> None:
-        """Start again if another has moved its row. `rest` is the value of `progress.rest` from before the load."""
-        if self._queue is not None and rest is not None and rest == self.progress.rest and self._passing is None:  # noqa: SIM102
-            if stored.layout != self.layout or stored.texts[self.number] != rest[1]:
-                self._working.cancel()
+    def check_row(self, before: LastCommit | None, stored: Stored) -> None:
+        """Start again if another process has moved its row. `before` is `progress.last_commit` from before the load."""
+        # If this replica has moved the row meanwhile, the loaded text may be out of date.
+        if self._queue is None or before is None or before != self.progress.last_commit or self._passing is not None:
+            return
+        if stored.layout != self.layout or stored.texts[self.number] != before.text:
+            self._working.cancel()
 
     async def _handle_queue(self, queue: Queue) -> None:
         self._moved_at = trio.current_time()
@@ -255,7 +260,7 @@ class Worker:
         while self._passing is not None:
             await self._passing.wait()
         await self.progress.store()
-        # The next owner then has less to read.
+        # Moving the row past the events of other partitions saves the partition's next owner from reading them.
         await pass_foreign_events([self], self._row.main, idle_time=0)
 
     async def _load_dead_letters(self) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from hashlib import sha256
 from time import monotonic
 from typing import Any
 
@@ -40,6 +41,11 @@ OF_HOLDERS = f"""
 
 _TERMINATE = "SELECT pg_terminate_backend(CAST(%s AS integer))"
 _IF_STILL_IN = " WHERE EXISTS (SELECT FROM pg_locks WHERE virtualtransaction = %s)"
+
+
+def lock_key(text: str) -> int:
+    """Return the number of an advisory lock. Replicas of different releases must compute the same."""
+    return int.from_bytes(sha256(f"trio_extreme {text}".encode()).digest()[:8], "big", signed=True)
 
 
 class AdvisoryLocks:

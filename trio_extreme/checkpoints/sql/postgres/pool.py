@@ -114,7 +114,7 @@ class Pool:
         self.users = 0
         #: The number of open connections.
         self.size = 0
-        self.borrowers: list[Borrower] = []
+        self.borrowers: list[PoolShare] = []
         #: The borrowers' keepers wait here while there is no connection.
         self.first_opened = trio.lowlevel.ParkingLot()
         self._limit = inf if limit is None else limit
@@ -163,7 +163,7 @@ class Pool:
             else:
                 borrower.give(session)
 
-    def _next_borrower(self) -> Borrower | None:
+    def _next_borrower(self) -> PoolShare | None:
         waiting = [each for each in self.borrowers if each.requests and len(each.held) < each.limit]
         if not waiting:
             return None
@@ -176,7 +176,8 @@ class Pool:
         if is_new:
             self.size += 1
             self.first_opened.unpark_all()
-        # Above the limit, one connection that comes back is enough to starve nobody.
+        # A connection above the limit exists so that no listener starves. If another connection has just come back,
+        # that one serves the waiting listeners, and this one can be closed.
         if not is_new and self._room < 0 and returned is not session and now - returned_at < _PATIENCE / 2:
             self.close(session)
         else:
@@ -214,7 +215,7 @@ class Pool:
         self.dispatch()
 
 
-class Borrower:
+class PoolShare:
     """One listener's use of a pool, for as long as it has its own connection, `main`."""
 
     def __init__(self, pool: Pool, main: PostgresSession, limit: int, on_refusal: Callable[[Exception], None]) -> None:
@@ -233,7 +234,7 @@ class Borrower:
         self._beating: dict[PostgresSession, trio.Event] = {}
 
     @asynccontextmanager
-    async def joined(self) -> AsyncIterator[Borrower]:
+    async def joined(self) -> AsyncIterator[PoolShare]:
         """Use the pool during the block. All transactions must have ended before it does."""
         pool = self._pool
         async with open_plain_nursery() as self._nursery:

@@ -1,0 +1,50 @@
+"""Formats the traceback of a handler's error for the log, without anything that may quote the data of an event."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from traceback import format_tb
+from types import TracebackType
+
+from trio_extreme.checkpoints.sql.origins import format_origin
+
+_OWN_MODULES = "trio_extreme.listeners."
+
+_MAX_CHAIN = 5
+"""How many errors of a chain are shown."""
+
+
+def format_traceback(error: BaseException) -> str:
+    """Return the traceback of an error and its causes, without their texts, which may quote the event's data."""
+    parts: list[str] = []
+    for each in _chain(error):
+        frames = "".join(format_tb(_without_own_frames(each.__traceback__)))
+        parts.append(f"Traceback (most recent call last):\n{frames}{type(each).__name__}{format_origin(each)}")
+    return "\n\nThat led to:\n\n".join(reversed(parts))
+
+
+def deferred_at(error: BaseException) -> str:
+    """Return the lines to append to a message without a traceback, if a deferred statement has caused an error."""
+    return next(filter(None, map(format_origin, _chain(error))), "")
+
+
+def _chain(error: BaseException) -> Iterator[BaseException]:
+    """Yield an error and its causes. The cause of a group is its first error."""
+    each: BaseException | None = error
+    for _ in range(_MAX_CHAIN):
+        if each is None:
+            return
+        yield each
+        if isinstance(each, BaseExceptionGroup):
+            each = each.exceptions[0]
+        else:
+            each = each.__cause__ if each.__suppress_context__ else each.__context__
+
+
+def _without_own_frames(traceback: TracebackType | None) -> TracebackType | None:
+    """Leave out the listener's calls that lead to the handler. They differ between the first attempt and a retry."""
+    while traceback is not None and traceback.tb_next is not None:
+        if not traceback.tb_frame.f_globals.get("__name__", "").startswith(_OWN_MODULES):
+            break
+        traceback = traceback.tb_next
+    return traceback
