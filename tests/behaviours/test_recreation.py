@@ -10,7 +10,7 @@ from tests.aggregates.accounts import TYPES, Deposited, accounts_on, changes_in,
 from tests.behaviours.consuming import take, take_items
 from tests.checkpoints.models import SqliteModel
 from tests.copying.helpers import shown
-from tests.listeners.dead_letters import SETUP, Bank
+from tests.listeners.dead_letters.bank import SETUP, Bank
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
 from trio_extreme import (

@@ -33,7 +33,7 @@ def model(dsn):
 
 @pytest.fixture(autouse=True)
 def short_delay(monkeypatch):
-    monkeypatch.setattr("trio_extreme.listeners.runner.DATABASE_DELAY", 0.01)
+    monkeypatch.setattr("trio_extreme.listeners.runs.runner.DATABASE_DELAY", 0.01)
 
 
 async def parked(conn):

@@ -12,7 +12,7 @@ from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, run_for, running
 from trio_extreme import ALL, END, CheckpointError, Filter, InvalidArgument, ListenerState, Position, open_connection
 from trio_extreme.embedded import open_node
-from trio_extreme.listeners.concurrency import QUEUED_PER_WORKER
+from trio_extreme.listeners.dispatch.concurrency import QUEUED_PER_WORKER
 from trio_extreme.listeners.progress import Progress
 
 

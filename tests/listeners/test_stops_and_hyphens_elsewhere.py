@@ -3,8 +3,8 @@
 import pytest
 import trio
 
-from tests.listeners.test_categories_with_hyphens import ADVICE, warnings_of
-from tests.listeners.test_waiting_handlers import LEFT, Service
+from tests.listeners.diagnostics.test_categories_with_hyphens import ADVICE, warnings_of
+from tests.listeners.failures.test_waiting_handlers import LEFT, Service
 from tests.support.grpc_nodes import open_over_grpc
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen

@@ -7,12 +7,12 @@ Each of `LISTENING_BUGS` would lose an event, or count it twice, if a process di
 from unittest.mock import patch
 
 from trio_extreme.checkpoints.sqlite import _SqliteSession
-from trio_extreme.listeners.concurrency import ConcurrentDelivery
 from trio_extreme.listeners.delivery import Delivery
-from trio_extreme.listeners.plain_runner import PlainRunner
+from trio_extreme.listeners.diagnostics.stalls import Waits
+from trio_extreme.listeners.dispatch.concurrency import ConcurrentDelivery
+from trio_extreme.listeners.failures.retry_logging import Outage, Retries
 from trio_extreme.listeners.progress import STORING
-from trio_extreme.listeners.retry_logging import Outage, Retries
-from trio_extreme.listeners.stalls import Waits
+from trio_extreme.listeners.runs.plain_runner import PlainRunner
 from trio_extreme.model.notices import CaughtUp
 
 
@@ -75,7 +75,7 @@ def lost_database_not_logged():
 
 def only_a_few_events_taken_ahead():
     """A slow event stops the other keys once the queue is full."""
-    return patch("trio_extreme.listeners.concurrency.MAX_EVENTS", 0)
+    return patch("trio_extreme.listeners.dispatch.concurrency.MAX_EVENTS", 0)
 
 
 def new_events_wait_for_stored_ones():

@@ -1,4 +1,4 @@
-"""Listeners, which call a handler for each event, and the stores that keep their checkpoints."""
+"""Listeners, which call a handler for each event. docs/internals/architecture.md follows an event through them."""
 
 from trio_extreme.former_pickles import enter, upgraded
 from trio_extreme.listeners import handlers

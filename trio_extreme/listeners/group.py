@@ -14,20 +14,20 @@ from trio_extreme.client.connection import Connection
 from trio_extreme.client.validation import check_connection
 from trio_extreme.errors import InvalidArgument, TooManyConsumers, TrioExtremeError, refuse
 from trio_extreme.listeners.delivery import MAX_CONCURRENCY
-from trio_extreme.listeners.error_handling import GuardedHandler
-from trio_extreme.listeners.handler_errors import HandlerErrors
+from trio_extreme.listeners.diagnostics.missing_projections import expecting_stream
+from trio_extreme.listeners.diagnostics.redeliveries import Redeliveries
+from trio_extreme.listeners.diagnostics.stalls import Waits
+from trio_extreme.listeners.failures.exception_log import HandlerErrors
+from trio_extreme.listeners.failures.guarded_handler import GuardedHandler
+from trio_extreme.listeners.failures.parking import MAX_REASON, is_parked_by
+from trio_extreme.listeners.failures.retry_logging import RETRY_DELAY, Outage, logger
+from trio_extreme.listeners.failures.undeclared_types import DecodeRetries
 from trio_extreme.listeners.handlers import UnusableHandler, check_handler, check_parameters
-from trio_extreme.listeners.missing_projections import expecting_stream
 from trio_extreme.listeners.on_error import DeadLetter, OnError, Park, Retry, last_resort, max_retries
-from trio_extreme.listeners.parking import MAX_REASON, is_parked_by
-from trio_extreme.listeners.redeliveries import Redeliveries
-from trio_extreme.listeners.retry_logging import RETRY_DELAY, Outage, logger
-from trio_extreme.listeners.run import Run
-from trio_extreme.listeners.source import has_server
-from trio_extreme.listeners.stalls import Waits
+from trio_extreme.listeners.runs.source import has_server
+from trio_extreme.listeners.runs.state import Run
+from trio_extreme.listeners.runs.supervised import Supervised
 from trio_extreme.listeners.status import ListenerState, ListenerStatus, Rate
-from trio_extreme.listeners.supervised import Supervised
-from trio_extreme.listeners.undeclared import DecodeRetries
 from trio_extreme.model.events import PersistentEvent
 from trio_extreme.model.groups import NakAction
 from trio_extreme.model.values import ALL, Credentials, check_integer

@@ -1,0 +1,41 @@
+"""Logs the whole exception of a handler, for those who ask for it. Its message may quote the data of an event."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from inspect import unwrap
+from typing import Any
+
+from trio_extreme.listeners.diagnostics.stalls import describe
+from trio_extreme.listeners.handlers import Handlers, name_of
+
+_LOGGER_NAME = "trio_extreme.handler_errors"
+
+
+class HandlerErrors:
+    """Describes the failures of one listener's handler. `who` names the listener."""
+
+    def __init__(self, who: str, handle: Callable[..., object]) -> None:
+        self._who = who
+        self._handle = handle
+
+    def log(self, given: Any, error: Exception) -> None:
+        # `getLogger` would create the logger, and a program that gives every logger a level would then turn it on.
+        logger = logging.root.manager.loggerDict.get(_LOGGER_NAME)
+        # A level that this logger only inherits does not count: DEBUG for a whole program must not expose event data.
+        if isinstance(logger, logging.Logger) and logger.level != logging.NOTSET:
+            msg = "the handler %s of %s has failed at %s"
+            logger.error(msg, self._name_for(given), self._who, describe(given), exc_info=error)
+
+    def hint(self, given: Any) -> str:
+        """Return the end of a message about a failure. An error at a flush or a commit has no frame of the handler."""
+        return f"The handler is {self._name_for(given)}. To log its exceptions, set the level of {_LOGGER_NAME!r}"
+
+    def _name_for(self, given: Any) -> str:
+        function: Any = unwrap(self._handle)
+        # A mock of `Handlers` passes `isinstance`, but has no functions.
+        if issubclass(type(function), Handlers):
+            event = given[0] if isinstance(given, list) else given
+            function, _ = function._by_type.get(event.type, function._otherwise)
+        return name_of(function)

@@ -1,0 +1,184 @@
+"""Calls a handler and applies `on_error`: retries, skips and parks events, for checkpoints and for groups."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from functools import partial
+from inspect import iscoroutinefunction
+from typing import Any
+
+import trio
+
+from trio_extreme.checkpoints.base import DatabaseUnavailable
+from trio_extreme.errors import NotMaster
+from trio_extreme.listeners.diagnostics.stalls import HANDLER, describe
+from trio_extreme.listeners.failures.exception_log import HandlerErrors
+from trio_extreme.listeners.failures.parking import parked_link
+from trio_extreme.listeners.failures.retry_logging import RETRY_DELAY, Outage, Retries
+from trio_extreme.listeners.failures.tracebacks import deferred_at
+from trio_extreme.listeners.failures.transient import TransientFailures
+from trio_extreme.listeners.failures.undeclared_types import DecodeRetries
+from trio_extreme.listeners.failures.waiting_handlers import is_of_shutdown
+from trio_extreme.listeners.handlers import STOP, UnusableHandler, call_handler
+from trio_extreme.listeners.on_error import OnError, Park, Retry, Stop, decide
+from trio_extreme.listeners.runs.state import Run
+from trio_extreme.model.events import Event, NewEvent
+from trio_extreme.model.groups import NakAction
+from trio_extreme.operations.base import NO_ANSWER
+
+logger = logging.getLogger("trio_extreme.listeners")
+
+Attempt = Callable[[], Awaitable[object]]
+Append = Callable[[str, NewEvent], Awaitable[object]]
+
+
+class GuardedHandler:
+    """A handler with its policy for errors."""
+
+    #: Whether parking waits while the server says that it is not the leader.
+    _waits_for_leader = True
+    #: The words with which the log describes the wait for a handler.
+    _handling = HANDLER
+
+    def __init__(
+        self,
+        call: Callable[[Any], Awaitable[object]],
+        on_error: OnError | NakAction,
+        append: Append,
+        run: Run,
+        decode_retries: DecodeRetries,
+        *,
+        errors: HandlerErrors,
+        name: str,
+        is_of_log: bool,
+    ) -> None:
+        # Only another kind of callable can return something that is not awaitable.
+        self.call = call if iscoroutinefunction(call) else partial(call_handler, call)
+        self.run = run
+        self.stop_signal = run.stop_signal
+        self.transient_failures = TransientFailures(name)
+        #: The `id` of each event or list whose handler has failed and is being retried.
+        self.retried: set[int] = set()
+        self._on_error = on_error
+        self._append = append
+        self._name = name
+        self._waits = run.waits
+        self._is_of_log = is_of_log
+        self._retries = Retries(run.waits, errors)
+        self._errors = errors
+        self._decode_retries = decode_retries
+        # The event or list of each call that has not finished, under the key of its wait.
+        self._unfinished: dict[object, Any] = {}
+
+    def count_unfinished(self) -> int:
+        """Return the number of events whose handlers are running, or are about to be retried."""
+        return sum(len(given) if isinstance(given, list) else 1 for given in self._unfinished.values())
+
+    async def handle(self, given: Any, attempt: Attempt | None = None) -> bool:
+        """Call the handler with an event or a list of events. Return whether that counts as handled.
+
+        If `attempt` is given, it replaces the first call of the handler.
+        """
+        wait = self._waits.begin(self._handling, given)
+        self._unfinished[wait] = given
+        retries = 0
+        try:
+            while True:
+                try:
+                    outcome = await (self.call(given) if attempt is None else attempt())
+                except Exception as error:
+                    if not self._is_of_event(error):
+                        self._note_if_transient(given, error)
+                        raise
+                    if await is_of_shutdown(error, self.stop_signal):
+                        return False
+                    failure = error
+                    policy = self._note_failure(given, error, retries)
+                    if not isinstance(policy, Retry):
+                        break
+                    self._retries.note(wait, given, error, retries)
+                    self.retried.add(id(given))
+                else:
+                    if outcome is STOP:
+                        self.stop()
+                    return outcome is not STOP
+                await self._wait(policy.delay(retries))
+                if self.stop_signal.is_set:
+                    return False
+                retries += 1
+                attempt = partial(self._retry, given, retries)
+        finally:
+            self._waits.end(wait)
+            del self._unfinished[wait]
+            if self.retried:
+                self.retried.discard(id(given))
+        return await self._give_up(policy, given, failure)
+
+    async def _retry(self, given: Any, retries: int) -> object:
+        with self._decode_retries.attempt(retries):
+            return await self.call(given)
+
+    def stop(self) -> None:
+        """End the listener after its current events."""
+        self.stop_signal.set_final()
+
+    def _is_of_event(self, error: Exception) -> bool:
+        """Return whether an error is the event's fault, so that `on_error` applies."""
+        return not isinstance(error, UnusableHandler)
+
+    def _note_if_transient(self, given: Any, error: Exception) -> None:
+        if isinstance(error, DatabaseUnavailable):
+            self.transient_failures.note(given, error)
+
+    def _note_failure(self, given: Any, error: Exception, retries: int) -> OnError | NakAction:
+        """Record a failure of the handler, and return the policy for it."""
+        self.run.note_failed_call(error)
+        self._errors.log(given, error)
+        event = given[0] if isinstance(given, list) else given
+        return decide(self._on_error, retries, event, is_of_log=self._is_of_log)
+
+    async def _wait(self, seconds: float) -> None:
+        await self.stop_signal.sleep(seconds)
+
+    async def _give_up(self, policy: OnError | NakAction, given: Any, error: Exception) -> bool:
+        """Apply the policy that follows the last retry. Return whether the event counts as handled."""
+        if policy is None:
+            raise error
+        if isinstance(policy, Stop):
+            self._log("ends at", given, error)
+            self.stop()
+            await trio.lowlevel.checkpoint()
+            return False
+        event = given[0] if isinstance(given, list) else given
+        if isinstance(policy, Park):
+            assert policy.stream is not None
+            return await self._park(policy.stream, event, error)
+        # A handler that has failed because it was cancelled must not lose its event.
+        await trio.lowlevel.checkpoint()
+        self._log("skipped", event, error)
+        return True
+
+    async def _park(self, stream: str, event: Event, error: Exception) -> bool:
+        """Append a link to the event. Return False if the stop signal is set while the server cannot be reached."""
+        link = parked_link(self._name, event, error)
+        outage = Outage(self._waits.who, f"the server to park {event!r}")
+        while True:
+            try:
+                await self._append(stream, link)
+            except NO_ANSWER as cause:
+                if isinstance(cause, NotMaster) and not self._waits_for_leader:
+                    raise
+                outage.note(cause)
+                await self._wait(RETRY_DELAY)
+            else:
+                self._log(f"parked in {stream!r}", event, error)
+                return True
+            if self.stop_signal.is_set:
+                return False
+
+    def _log(self, action: str, given: Any, error: Exception) -> None:
+        # The error's text may quote the event's data, so it is not logged. It is in the listener's `status`.
+        msg = "listener %r %s %s, whose handler raised %s. %s"
+        details = self._errors.hint(given) + deferred_at(error)
+        logger.error(msg, self._name, action, describe(given), type(error).__name__, details)

@@ -1,0 +1,292 @@
+"""How far a listener is behind.
+
+Its subscription knows that only while the listener takes events from it. If the listener is stuck, paused or waiting,
+a task asks the server instead.
+
+Counting the events of the log means downloading them. So they are all counted only while the listener is halted or
+stalled, and while the application reads the status. A standby counts one page in any case.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import deque
+from collections.abc import Callable, Sequence
+from copy import deepcopy
+from datetime import UTC, datetime
+from math import inf
+from operator import attrgetter
+from typing import Any, NamedTuple
+
+import trio
+
+from trio_extreme.engine.background import background_check
+from trio_extreme.errors import ProtocolError
+from trio_extreme.listeners.delivery import Delivery
+from trio_extreme.listeners.progress import Progress
+from trio_extreme.listeners.runs.source import Source
+from trio_extreme.model.events import Event
+from trio_extreme.model.notices import Notice
+from trio_extreme.model.values import ALL, Position
+from trio_extreme.reading.catch_up import CatchUpSubscription
+
+LAG_INTERVAL = 1.0
+
+_WANTED_FOR = 900.0
+"""Seconds after a read of the status. Some health checks run only every few minutes."""
+
+MAX_COUNTED = 100_000
+"""The lag in the log at which counting stops: each event has to be read for it."""
+
+
+class Measure(NamedTuple):
+    """The fields of `ListenerStatus` that say what is left."""
+
+    end: int | Position | None = None
+    events: int | None = None
+    seconds: float | None = None
+
+
+class _Count(NamedTuple):
+    """The server's last answer: the events from `first` up to the checkpoint `end` were left."""
+
+    first: Event | None
+    end: Any
+    #: The number of handled events that the listener will have at `end`.
+    handled_at_end: int
+    #: Changes whenever the checkpoint moves without an event being handled here, which outdates `handled_at_end`.
+    epoch: object
+    #: In the log, the positions of the events that are left after the checkpoint `start`.
+    positions: deque[Position]
+    start: Any
+
+
+class LagCounter:
+    """Asks the server which events come after a listener's checkpoint. Any thread may read `count`."""
+
+    def __init__(self, source: Source, is_held_up: Callable[[], bool]) -> None:
+        self.count: _Count | None = None
+        self._was_read = False
+        self._wanted_until = -inf
+        self._source = source
+        self._is_held_up = is_held_up
+
+    def note_read(self) -> None:
+        """Note that the application has read the status. Any thread may call this."""
+        self._was_read = True
+
+    def forget(self) -> None:
+        self.count = None
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether all events of the log are to be counted."""
+        if self._was_read:
+            self._was_read = False
+            self._wanted_until = trio.current_time() + _WANTED_FOR
+        return trio.current_time() < self._wanted_until or self._is_held_up()
+
+    async def refresh(self, checkpoint: Any, handled: int, epoch: object, *, enough: float = 1) -> None:
+        """Ask the server, if there is one. Unless the lag is wanted, counting stops at `enough` events.
+
+        Another `epoch` means that `handled` has not followed the checkpoint.
+        """
+        if not self._source.conn.is_connected:
+            return
+        # The listener meets the same error when it continues.
+        with background_check("a listener's lag"):
+            known = await self._known_after(checkpoint, handled, epoch)
+            is_wanted = self.is_wanted
+            most = min(inf if is_wanted else enough, MAX_COUNTED) - len(known.positions)
+            if most > 0:
+                ahead = await self._source.look_ahead(known.end, inf if is_wanted else most)
+                known.positions.extend(ahead.positions)
+                known = known._replace(
+                    first=known.first or ahead.first, end=ahead.end, handled_at_end=known.handled_at_end + ahead.events
+                )
+            self.count = known
+
+    async def _known_after(self, checkpoint: Any, handled: int, epoch: object) -> _Count:
+        """Return the part of the last count that comes after a checkpoint, so that no event is counted again."""
+        known = self.count
+        if self._source.stream != ALL or known is None or not known.start <= checkpoint <= known.end:
+            return _Count(None, checkpoint, handled, epoch, deque(), checkpoint)
+        positions = known.positions
+        while positions and positions[0] <= checkpoint:
+            positions.popleft()
+        known = known._replace(start=checkpoint)
+        self.count = known
+        if known.epoch == epoch:
+            return known
+        first = await self._source.read_at(positions[0]) if positions else None
+        if first is None and positions:
+            # The event was scavenged, and so may be others.
+            return _Count(None, checkpoint, handled, epoch, deque(), checkpoint)
+        return known._replace(first=first, handled_at_end=handled + len(positions), epoch=epoch)
+
+
+class Lag:
+    """The lag of a listener without partitions. `measure` works in any thread."""
+
+    def __init__(self, source: Source, progress: Progress, delivery: Delivery, lag_counter: LagCounter) -> None:
+        # The listener has delivered all that it has received, and waits for its subscription.
+        self._is_receiving = False
+        self._is_standby = False
+        #: The active replica has had nothing to do for a while, so only a rebuild can change the checkpoint.
+        self.is_quiet = False
+        self._source = source
+        self._progress = progress
+        self._delivery = delivery
+        self._subscription: CatchUpSubscription[Any] | None = None
+        # The list of events that was received last.
+        self._events: Sequence[Event] = ()
+        # While stored events are read, the last one that was received.
+        self._last_read: Event | None = None
+        # The number of events that were received, as `Progress.handled` counts.
+        self._received = 0
+        self.lag_counter = lag_counter
+        self._busy = trio.lowlevel.ParkingLot()
+
+    def follow(self, subscription: CatchUpSubscription[Any] | None) -> None:
+        """Note that the listener has a new subscription, or none."""
+        self._subscription = subscription
+        self._received = self._progress.handled
+        self.lag_counter.forget()
+        self._last_read = None
+        if subscription is not None:
+            self._events = ()
+        self.stop_receiving()
+
+    def note_standby(self, *, is_standby: bool) -> None:
+        self._is_standby = is_standby
+
+    def start_receiving(self) -> None:
+        self._is_receiving = True
+
+    def stop_receiving(self) -> None:
+        self._is_receiving = False
+        self._busy.unpark()
+
+    def catch_up(self) -> None:
+        """Note that the listener has received all stored events."""
+        self._last_read = None
+
+    def receive(self, events: Sequence[Event], *, is_live: bool) -> None:
+        """Note that the listener begins to handle these events."""
+        self._last_read = None if is_live else events[-1]
+        self._events = events
+        self._received += len(events)
+
+    async def watch(self) -> None:
+        """Ask the server whenever the listener has not turned to its subscription for a while."""
+        while True:
+            received = self._received
+            jumps = self._progress.jumps
+            await trio.sleep(LAG_INTERVAL)
+            if self._is_receiving:
+                self.lag_counter.forget()
+                if len(self._events) > 1 and self._delivery.oldest is None:
+                    # All are handled, and only a copy does not keep its whole page in memory.
+                    self._events = [deepcopy(self._events[-1])]
+                await self._busy.park()
+            elif received == self._received and (
+                self._source.stream != ALL or self.lag_counter.is_wanted or not self.oldest
+            ):
+                await self._ask_server(jumps)
+
+    async def _ask_server(self, jumps_before: int) -> None:
+        progress = self._progress
+        enough: float = self._source.page_size if self._is_standby else 1
+        if self._is_standby and progress.max_unstored < inf:
+            # A standby has to know whether a checkpoint is overdue.
+            enough = max(enough, progress.max_unstored)
+        await self.lag_counter.refresh(self._handled, progress.handled, progress.jumps, enough=enough)
+        count = self.lag_counter.count
+        if self._is_standby and count is not None and count.first is None and count.epoch == jumps_before:
+            try:
+                await self._until_next_event(count)
+            finally:
+                self.is_quiet = False
+                progress.waiters.note_news()
+
+    async def _until_next_event(self, count: _Count) -> None:
+        """Wait in a subscription, which costs nothing while it is idle, unlike a request each second."""
+        with background_check("a standby's next event"):
+            async with self._source.subscribe(after=max(count.end, self._handled)) as events:
+                self.is_quiet = True
+                while self._is_standby and count.epoch == self._progress.jumps:
+                    with trio.move_on_after(LAG_INTERVAL):
+                        if not isinstance((await events.next_list_with_notices())[0], Notice):
+                            return
+
+    @property
+    def oldest(self) -> Event | None:
+        """The first event that is left, if the listener's subscription has handed it out."""
+        if self._subscription is None:
+            return None
+        return _first_after(self._handled, self._delivery.oldest, self._events, None)
+
+    def measure(self, *, is_live: bool) -> Measure:
+        """Return what is left. `is_live` says that the subscription has caught up."""
+        # Each attribute is read once, because the listener's thread may replace it.
+        handled = self._handled
+        received = self._events
+        subscription = self._subscription
+        backlog = self.lag_counter.count
+        buffered = None if subscription is None else subscription._lag
+        oldest = _first_after(handled, self._delivery.oldest, received, backlog)
+        if self._source.stream == ALL:
+            end = None
+            events = self._count_in_log(handled, buffered if is_live else None, backlog)
+        else:
+            end = _end_of_stream(received, buffered, backlog)
+            first = handled + 1 if oldest is None else oldest.checkpoint
+            events = (buffered if is_live else None) if end is None else max(0, end - first + 1)
+        if events == 0:
+            return Measure(self._progress.last_handled, 0, 0.0) if self._source.has_server else Measure()
+        # If the next event has not been seen yet, the one before it is about as old.
+        if oldest is None and events and backlog is not None:
+            oldest = backlog.first
+        if oldest is None and self._source.has_server:
+            oldest = self._last_read
+        return Measure(end, events, None if oldest is None else age_of(oldest))
+
+    @property
+    def _handled(self) -> Any:
+        checkpoint = self._progress.checkpoint
+        return self._source.beginning if checkpoint is None else checkpoint
+
+    def _count_in_log(self, handled: Position, pushed: int | None, backlog: _Count | None) -> int | None:
+        counts = []
+        if backlog is not None and handled < backlog.end:
+            counts.append(backlog.handled_at_end - self._progress.handled)
+        elif backlog is not None and self._subscription is None:
+            counts.append(0)
+        if pushed is not None:
+            # If the server cannot filter, it pushes other events too.
+            buffered = pushed if self._source.filter is None else 0
+            counts.append(buffered + self._received - self._progress.handled)
+        return max(0, *counts) if counts else None
+
+
+def _first_after(handled: Any, oldest: Event | None, received: Sequence[Event], backlog: _Count | None) -> Event | None:
+    """Return the first event that is not handled, if it was seen."""
+    for event in (None if backlog is None else backlog.first, oldest):
+        if event is not None and event.checkpoint > handled:
+            return event
+    index = bisect_right(received, handled, key=attrgetter("checkpoint"))
+    return received[index] if index < len(received) else None
+
+
+def _end_of_stream(received: Sequence[Event], buffered: int | None, backlog: _Count | None) -> int | None:
+    ends = [] if backlog is None else [backlog.end]
+    if received:
+        ends.append(received[-1].checkpoint + (buffered or 0))
+    return max(ends, default=None)
+
+
+def age_of(event: Event) -> float | None:
+    try:
+        return max(0.0, (datetime.now(UTC) - (event.link or event).created).total_seconds())
+    except ProtocolError:
+        return None

@@ -1,0 +1,555 @@
+"""The runner of a listener without partitions.
+
+Three loops, one inside the other, each of which starts again from the stored checkpoint:
+
+1. take the lock, or wait for it; again after the database was lost
+2. load the checkpoint; again after a rebuild or another replica has moved it
+3. subscribe and deliver events; again after a pause
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from functools import partial
+from math import inf
+from typing import Any
+
+import trio
+
+from trio_extreme.checkpoints.base import CheckpointMoved, DatabaseUnavailable
+from trio_extreme.checkpoints.sql.driver_store import lock_timeout_of
+from trio_extreme.checkpoints.sql.session import Session
+from trio_extreme.checkpoints.sql.store import own_session
+from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
+from trio_extreme.listeners.dead_letters.monitor import LOOKING
+from trio_extreme.listeners.dead_letters.queues import KeyRange
+from trio_extreme.listeners.diagnostics.renames import list_checkpoints, report_new_name
+from trio_extreme.listeners.dispatch.chain import Dispatcher
+from trio_extreme.listeners.handlers import Handler, call_handler
+from trio_extreme.listeners.partitions.layouts import entity_of
+from trio_extreme.listeners.progress import Progress, is_before
+from trio_extreme.listeners.runs.atomic_patch import Locked, no_checkpoint
+from trio_extreme.listeners.runs.control import Control
+from trio_extreme.listeners.runs.lag import Lag, LagCounter, Measure
+from trio_extreme.listeners.runs.options import PlainOptions
+from trio_extreme.listeners.runs.reaching import Waiter
+from trio_extreme.listeners.runs.runner import DATABASE_DELAY, SEARCH_DELAY, Look, Replay, Runner
+from trio_extreme.listeners.runs.source import Frontier, ServerLoss
+from trio_extreme.listeners.runs.state import CheckpointedRun
+from trio_extreme.listeners.status import Activity, ListenerStatus, Rate
+from trio_extreme.model.notices import CaughtUp, Checkpoint, FellBehind, Notice, Reconnected, StreamMissing
+from trio_extreme.model.values import END, Position
+from trio_extreme.net.nursery import open_plain_nursery
+from trio_extreme.reading.catch_up import CatchUpSubscription
+
+logger = logging.getLogger("trio_extreme.listeners")
+
+_CLEANUP_TIME = 5.0
+"""Seconds for storing the last checkpoint when a listener ends."""
+
+_STANDBY_DELAY = 0.2
+"""Seconds after which a standby tries the lock and loads the checkpoint again."""
+
+_AWAITED_DELAY = 0.05
+"""Replaces `_STANDBY_DELAY` while a task waits in `reached`."""
+
+_QUIET_DELAY = 1.25
+"""Seconds after which a standby tries the lock again, while no events are written."""
+
+_QUIET_LOAD_DELAY = 5.0
+"""Seconds after which a standby loads the checkpoint again, while no events are written."""
+
+_RIVAL_DELAY = 1.0
+"""Seconds for which a replica leaves the events to another that has committed first."""
+
+_TAKING_NAME = "its store to connect and to reserve the name"
+_LEAVING_NAME = "its store to release the name"
+
+
+class PlainRunner(Runner):
+    """Runs a listener without partitions."""
+
+    current: CheckpointedRun[Progress]
+
+    def __init__(self, options: PlainOptions, control: Control, progress: Progress) -> None:
+        super().__init__(options, control, progress.waits, progress.waiters)
+        self.progress = progress
+        self.lag_counter = LagCounter(options.source, self._is_held_up)
+        self._options = options
+        self._rate = Rate()
+        # True once `reached` has waited in vain for the listener to be started.
+        self._is_observer = False
+        # The last finding of `reached` in the store, for the log.
+        self._finding = "its store has not answered"
+        self._build(CheckpointedRun(progress), None)
+
+    def _build(self, run: CheckpointedRun[Progress], task: trio.lowlevel.Task | None) -> None:
+        """Make a run the current one, with new parts."""
+        options = self._options
+        keys = KeyRange(entity_of, self._get_session)
+        self._dispatcher = Dispatcher(
+            options,
+            run,
+            keys,
+            concurrency=options.concurrency,
+            key=options.key,
+            grace=self.grace,
+            run_ahead=options.run_ahead,
+        )
+        self.delivery = self._dispatcher.delivery
+        self._queues = self._dispatcher.queues
+        self.lag = Lag(self.source, self.progress, self.delivery, self.lag_counter)
+        self._task = task
+        self._stands_by = options.standby
+        self._stored_at_loss = self.progress.stored
+        # True while the listener gives up its lock, or stays without it, because it has lost the server.
+        self._is_cut_off = False
+        self._has_reported_new_name = False
+        self.current = run  # pyright: ignore[reportIncompatibleVariableOverride]
+
+    @property
+    def status(self) -> ListenerStatus:
+        run = self.current
+        handled = run.handled
+        lag = Measure() if run.is_ahead else self.lag.measure(is_live=run.has_all_stored)
+        return ListenerStatus(
+            state=self.source.unless_offline(run.state),
+            place=run.progress.last_handled,
+            end=lag.end,
+            lag_events=lag.events,
+            lag_seconds=lag.seconds,
+            last_error=run.last_error,
+            handled=handled,
+            per_second=self._rate.per_second(handled),
+            errors=run.errors,
+            stalled_since=run.waits.stalled_since,
+            dead_letters=self.monitor.entries,
+            dead_letter_seconds=self.monitor.oldest_seconds,
+        )
+
+    def _is_held_up(self) -> bool:
+        return self.current.is_halted or self.waits.stalled_since is not None
+
+    def activities(self) -> dict[int, Activity]:
+        is_retrying = bool(self._dispatcher.handler.retried)
+        run = self.current
+        return {0: Activity(self.progress.checkpoint, self.lag.oldest, run.last_error, is_retrying, run.failure)}
+
+    async def finish(self) -> None:
+        run = self.current
+        run.finish()
+        await trio.lowlevel.checkpoint()
+        if run.is_working:
+            await run.until_idle()
+
+    def count_unfinished(self) -> int:
+        return self._dispatcher.count_unfinished()
+
+    def runs_handlers(self, task: trio.lowlevel.Task) -> bool:
+        return task is self._task or task.parent_nursery is self.delivery.workers
+
+    def holds_up(self, task: trio.lowlevel.Task, checkpoint: int | Position) -> bool:
+        return super().holds_up(task, checkpoint) and not self.delivery.handles_later_event(task, checkpoint)
+
+    def _prepare_patch(self, handle: Handler) -> Replay:
+        return partial(self.progress.handle_patch, handle), self.progress.last_handled
+
+    @asynccontextmanager
+    async def _locking(self) -> AsyncIterator[Locked]:
+        store = self._options.checkpoints
+        assert isinstance(store, TransactionalCheckpoints)
+        async with store.begin(self.progress.name) as db:
+            if (stored := await self.progress.lock(store, db, self.source.rebuilt)) is None:
+                raise no_checkpoint(self.progress.name, store)
+            yield Locked(db, stored, lambda _: True)
+
+    async def _reset(self, clear: Callable[[Any], Awaitable[object]]) -> None:
+        await self.progress.reset(self.source.rebuilt, clear)
+        if self._queues is not None:
+            self._queues.note_cleared()
+
+    async def _watch_lag(self) -> None:
+        await self.lag.watch()
+
+    # --- reached
+
+    async def reached(self, checkpoint: int | Position) -> None:
+        progress = self.progress
+        await trio.lowlevel.checkpoint()
+        while True:
+            before = progress.stored
+            rollbacks = progress.rollbacks
+            is_left = is_before(progress.checkpoint, checkpoint)
+            if is_left and (self.current.has_ended or not await self.waiters.wait(checkpoint, self._search)):
+                raise self._ended_before(checkpoint)
+            if progress.rollbacks != rollbacks:
+                continue
+            stored = progress.stored
+            is_news = is_before(before, checkpoint) and not is_before(stored, checkpoint)
+            if is_news or not self.has_run or self.current.has_ended:
+                return
+            # The listener learns of a rebuild by another process only a moment later.
+            if not await progress.went_back(stored, checkpoint):
+                return
+            await trio.sleep(SEARCH_DELAY)
+
+    def _describe_place(self) -> str:
+        if self.has_run:
+            return f"{self.waits.who}, which is at {self.progress.last_handled}"
+        return f"a replica of {self.waits.who}, which does not run here; {self._finding}"
+
+    @asynccontextmanager
+    async def _looking(self, own: Waiter) -> AsyncIterator[Look]:
+        if not self.has_run and not self._is_observer:
+            # It may be about to start, and the store then need not be asked.
+            with own.until_done(SEARCH_DELAY):
+                await trio.sleep_forever()
+            self._is_observer = True
+        async with nullcontext() if self.has_run or own.is_done else self.progress.observing():
+            yield self._look if self.has_run else self._look_in_store
+
+    async def _look(self, own: Waiter) -> None:
+        if (oldest := self.lag.oldest) is not None:
+            self.waiters.release(Frontier(oldest, oldest.checkpoint).covers)
+        elif self.current.is_live or self.current.is_waiting:
+            await self._look_past(self.progress.checkpoint, own, self.waiters.ticket)
+
+    async def _look_in_store(self, own: Waiter) -> None:
+        ticket = self.waiters.ticket
+        stored = await self.progress.peek()
+        self._finding = f"the stored checkpoint is {stored}"
+        self.waiters.release(lambda checkpoint: not is_before(stored, checkpoint), ticket)
+        if stored is not None:
+            await self._look_past(stored, own, ticket)
+
+    async def _look_past(self, handled: int | Position | None, own: Waiter, ticket: int) -> None:
+        await self._ask_server(
+            own, ticket, partial(self.source.find_next, handled), lambda event: is_before(handled, event.checkpoint)
+        )
+
+    async def is_reached(self, checkpoint: int | Position) -> bool:
+        await trio.lowlevel.checkpoint()
+        self.delivery.count_handled()
+        handled = self.progress.checkpoint
+        return not is_before(handled, checkpoint) or (await self.source.find_next(handled)).covers(checkpoint)
+
+    # --- the lock
+
+    def _begin(self, task_status: trio.TaskStatus[None]) -> None:
+        run = CheckpointedRun(self.progress, task_status, previous=self.current)
+        self.progress.begin_run(self._options.on_error, run.note_error)
+        self._build(run, trio.lowlevel.current_task())
+        run.set_busy()
+
+    async def _connect_and_work(self) -> None:
+        run = self.current
+        while not run.stop_signal.is_final and not run.is_finishing:
+            while self._is_cut_off:
+                run.go_offline()
+                if await self.source.ping():
+                    self._is_cut_off = False
+                else:
+                    await trio.sleep(DATABASE_DELAY)
+            async with self._hold_when_free() if self._stands_by else self._hold(), self._leaving_if_cut_off():
+                # After a lost connection, the listener may have to wait for its own old lock.
+                self._stands_by = self._options.standby or self.progress.lock_may_linger
+                with self._dispatcher.decode_retries.attempt():
+                    await self._work()
+
+    @asynccontextmanager
+    async def _leaving_if_cut_off(self) -> AsyncIterator[None]:
+        """Stop after the current event if the server is lost for long, so that a replica that has it takes over."""
+
+        async def watch(seconds: float) -> None:
+            loss = ServerLoss(self.source, seconds)
+            while not loss.has_lasted() or self.control.is_halting:  # noqa: ASYNC110 - no event
+                await trio.sleep(seconds / 4)
+            loss.report(self.waits.who, "its lock")
+            self._is_cut_off = True
+            self.current.stop_signal.set()
+
+        if not self._options.standby or (seconds := lock_timeout_of(self._options.checkpoints)) is None:
+            yield
+            return
+        async with open_plain_nursery() as nursery:
+            nursery.start_soon(watch, seconds)
+            yield
+            nursery.cancel_scope.cancel()
+
+    def _go_offline(self, error: DatabaseUnavailable) -> bool:
+        # A database that accepts connections and fails at the next event has not come back.
+        is_in_doubt = self.current.is_offline or self.current.is_catching_up
+        had_worked = not is_in_doubt or self.progress.stored != self._stored_at_loss
+        self._stored_at_loss = self.progress.stored
+        self.current.go_offline(error)
+        return had_worked
+
+    def _end(self) -> None:
+        self._task = None
+        self._dispatcher.release_queues()
+
+    def _hold(self) -> AbstractAsyncContextManager[None]:
+        return self.waits.around(self._options.checkpoints.hold(self.progress.name), _TAKING_NAME, _LEAVING_NAME)
+
+    @asynccontextmanager
+    async def _hold_when_free(self) -> AsyncIterator[None]:
+        standing_by = self._options.checkpoints.stand_by(self.progress.name)
+        async with self.waits.around(standing_by, _TAKING_NAME, _LEAVING_NAME) as try_hold:
+            with self.waits.probing(self._stalled_replica):
+                await self._until_held(try_hold)
+            if self.current.is_waiting or self.current.is_offline:
+                logger.info("listener %r continues from the stored checkpoint", self.progress.name)
+            yield
+
+    async def _until_held(self, try_hold: Callable[[], Awaitable[bool]]) -> None:
+        lag = self.lag
+        load_at = -inf
+        try:
+            while not await self._try_hold(try_hold):
+                if not lag.is_quiet or self.waiters.heap or trio.current_time() >= load_at:
+                    await self.progress.load(self.source.before_start)
+                    load_at = trio.current_time() + _QUIET_LOAD_DELAY
+                await self._count_dead_letters()
+                self._wait_for_other_replica()
+                lag.note_standby(is_standby=True)
+                if not self.waiters.heap:
+                    with trio.move_on_after(_QUIET_DELAY if lag.is_quiet else _STANDBY_DELAY) as scope:
+                        await self.waiters.until_news()
+                    if scope.cancelled_caught and lag.is_quiet:
+                        continue
+                await trio.sleep(_AWAITED_DELAY)
+        finally:
+            lag.note_standby(is_standby=False)
+
+    async def _try_hold(self, try_hold: Callable[[], Awaitable[bool]]) -> bool:
+        with self.waits.of(_TAKING_NAME):
+            return await try_hold()
+
+    def _stalled_replica(self) -> str | None:
+        """Describe the wait for the active replica if its checkpoint is overdue. That replica may be frozen."""
+        left = self.lag.measure(is_live=False).events or 0
+        if not self.current.is_waiting or left < self.progress.max_unstored:
+            return None
+        return f"the active replica to get past checkpoint {self.progress.last_handled}"
+
+    def _wait_for_other_replica(self) -> None:
+        run = self.current
+        if not run.is_waiting:
+            logger.info("listener %r waits while another replica works", self.progress.name)
+        self._dispatcher.release_queues()
+        run.stand_by()
+        run.set_idle()
+        run.report_started()
+
+    # --- the dead letters
+
+    @property
+    def is_retrying_inherited(self) -> bool:
+        is_handling = self.current.is_catching_up or self.current.is_live
+        return is_handling and self._queues is not None and self._queues.has_inherited
+
+    def _find_session(self) -> Session | None:
+        """Return the listener's own connection to its store, or None if the store cannot have dead letters."""
+        store = self.monitor.store
+        return None if store is None else own_session(store, self.progress.name)
+
+    def _get_session(self) -> Session:
+        session = self._find_session()
+        assert session is not None
+        return session
+
+    async def _load_dead_letters(self) -> None:
+        if (session := self._find_session()) is None:
+            return
+        with self.waits.of(LOOKING):
+            if self._queues is not None:
+                await self.monitor.prepare(session)
+            await self.monitor.check(session)
+            if self._queues is not None:
+                await self._queues.load()
+
+    async def _count_dead_letters(self) -> None:
+        monitor = self.monitor
+        if monitor.has_policy and (session := self._find_session()) is not None:
+            with self.waits.of(LOOKING):
+                is_known = monitor.summary is not None and self.current.is_waiting
+                await (monitor.poll(session) if is_known else monitor.prepare(session))
+
+    # --- the checkpoint
+
+    async def _work(self) -> None:
+        progress = self.progress
+        standby = self._options.standby
+        while True:
+            try:
+                await self._find_start()
+                async with progress.watched(standby=standby):
+                    await self._run_until_stopped()
+            except CheckpointMoved as moved:
+                has_rival = await progress.reload(moved, self.source.before_start)  # noqa: ASYNC120 - the next run finds it too
+                if not has_rival or progress.stored == self.source.rebuilt:
+                    logger.info("listener %r continues from the stored checkpoint, which has changed", progress.name)
+                    continue
+                if not standby:
+                    raise
+            else:
+                return
+            self._wait_for_other_replica()
+            await trio.sleep(_RIVAL_DELAY)
+
+    async def _find_start(self) -> None:
+        """Load the checkpoint, or set the one that `start` asks for."""
+        await self.progress.load(self.source.before_start)
+        self.progress.warn_of_other_filter()
+        if self.progress.stored is None and not self._has_reported_new_name:
+            self._has_reported_new_name = True
+            await report_new_name(self._options, self.neighbours, self._load_all_checkpoints)
+        if self.progress.checkpoint is None and self.source.start is END:
+            # Stored at once: the next process would find another end.
+            self.progress.start_after(await self.source.find_end(self.waits.who))
+            await self.progress.store()
+        await self._load_dead_letters()
+
+    async def _load_all_checkpoints(self) -> dict[str, str]:
+        with self.waits.of("its store to list the checkpoints"):
+            return await list_checkpoints(self._options.checkpoints, self._options.name)
+
+    async def _store_last_checkpoint(self) -> None:
+        # Raising would hide the exception that ends the listener.
+        with trio.move_on_after(_CLEANUP_TIME, shield=True) as scope:  # noqa: ASYNC912 - storing is a cancel point
+            try:
+                await self.progress.store()
+            except CheckpointMoved:
+                # Another replica has stored its own, or a cancelled commit of ours went through.
+                pass
+            except Exception:
+                logger.exception("listener %r could not store its last checkpoint", self.progress.name)
+        if scope.cancelled_caught:
+            msg = "listener %r could not store its last checkpoint within %g seconds"
+            logger.error(msg, self.progress.name, _CLEANUP_TIME)
+
+    # --- the events
+
+    async def _run_until_stopped(self) -> None:
+        """Handle events, and wait in between while the listener is paused, patched or rebuilt."""
+        run = self.current
+        has_database = True
+        try:
+            while not (run.stop_signal.is_final or run.is_finishing or self._is_cut_off):
+                await self.progress.store()
+                run.start_working()
+                await self._wait_while_halted()
+                run.set_busy()
+                if not run.is_finishing and not self._is_cut_off:
+                    await self._follow()
+            await self.progress.store()
+        except DatabaseUnavailable:
+            has_database = False
+            raise
+        finally:
+            if has_database:
+                await self._store_last_checkpoint()  # noqa: ASYNC102 - it is shielded
+            run.stop_working()
+            await self.control.end_patch()  # noqa: ASYNC102 - it is shielded
+
+    async def _wait_while_halted(self) -> None:
+        run = self.current
+        control = self.control
+        while control.is_halting:
+            if control.intervention is None:
+                run.pause()
+            else:
+                run.make_way()
+            run.report_started()
+            control.take_change()
+            with self.waits.probing(self._stalled_pause):
+                await control.until_changed()
+
+    def _stalled_pause(self) -> str | None:
+        if self.control.is_paused and self.lag.measure(is_live=False).events:
+            return "resume(): it is paused, and events are left"
+        return None
+
+    async def _follow(self) -> None:
+        """Handle events until the stop signal is set."""
+        run = self.current
+        run.catch_up()
+        run.note_subscribed()
+        async with self.delivery.opened(), self.source.subscribe(after=self.progress.checkpoint) as events:
+            self.lag.follow(events)
+            try:
+                while not run.stop_signal.is_set:
+                    is_about_to_go_live = run.has_all_stored and not run.is_live
+                    if is_about_to_go_live and self.delivery.is_past_mark:
+                        await self._go_live()
+                    elif is_about_to_go_live and self._options.caught_up is not None:
+                        # `caught_up` must run after the stored events, and before any new event.
+                        with run.wakeup.until():
+                            await trio.sleep_forever()
+                    else:
+                        await self._take_step(events)
+                await self.delivery.finish()
+            finally:
+                run.note_unsubscribed()
+                self.lag.follow(None)
+
+    async def _take_step(self, events: CatchUpSubscription[Any]) -> None:
+        """Wait for events or for other work. Retry the dead letters that are due, and then deliver the events."""
+        run = self.current
+        deadline = self.progress.deadline
+        if self._queues is not None and run.has_all_stored:
+            deadline = min(self._queues.due, self.monitor.poll_at)
+        items: Sequence[Any] = ()
+        self.lag.start_receiving()
+        with run.wakeup.until(deadline):
+            items = await (events.next_list_with_notices() if run.has_all_stored else self._read(events))
+        self.lag.stop_receiving()
+        if items:
+            run.note_received(items[0])
+            # `CaughtUp` follows `StreamMissing`, and must come before any event that is appended after the start.
+            if type(items[0]) is not StreamMissing:
+                run.report_started()
+            if not isinstance(items[0], Notice):
+                self.lag.receive(items, is_live=run.has_all_stored)
+        if self._queues is not None and run.has_started:
+            await self._queues.work()
+        if items:
+            await self._receive(items)
+        elif not run.stop_signal.is_set and trio.current_time() >= self.progress.deadline:
+            await self.progress.store()
+
+    async def _read(self, events: CatchUpSubscription[Any]) -> Sequence[Any]:
+        """Return the next stored events or notice. Unlike for new events, the server owes an answer."""
+        with self.waits.of("the server to send the stored events"):
+            return await events.next_list_with_notices()
+
+    async def _go_live(self) -> None:
+        self.current.go_live()
+        self.waiters.note_news()
+        if self._options.caught_up is None:
+            await trio.lowlevel.checkpoint()
+            return
+        with self.waits.of("its function caught_up"):
+            await call_handler(self._options.caught_up, argument="caught_up")
+
+    async def _receive(self, items: Sequence[Any]) -> None:
+        """Deliver some events, or act on a notice."""
+        notice = items[0]
+        if not isinstance(notice, Notice):
+            if self._resets.is_needed:
+                await self._resets.check(items, self.progress.checkpoint)
+            await self._dispatcher.deliver(items)
+            self._rate.sample(self.progress.handled)
+            return
+        if isinstance(notice, Checkpoint):
+            await self.delivery.skip_to(notice.position)
+        elif isinstance(notice, FellBehind | Reconnected):
+            self.current.catch_up()
+        elif isinstance(notice, CaughtUp):
+            # Without `caught_up`, a slow event need not hold up the new events of other keys.
+            self.current.note_all_stored()
+            self.delivery.mark()
+            self.lag.catch_up()
+        await trio.lowlevel.checkpoint_if_cancelled()
