@@ -16,7 +16,8 @@ from trio_extreme.admin.requests import AdminRequest, about_user, check_password
 from trio_extreme.errors import AccessDenied, InvalidArgument, OperationTimedOut, UserExists, UserNotFound
 from trio_extreme.grpc.refusals import fits_in_trailer
 
-_CURRENT, _ADMINS = "$current", "$admins"
+_CURRENT = "$current"
+_ADMINS = "$admins"
 _LISTING = AdminRequest("listing users", "GET", "/users/")
 
 
@@ -38,7 +39,8 @@ def look_up(login: str) -> Operation[UserDetails]:
         return answers.read_user(answers.member(await web.send(request), "data", dict))
 
     async def over_grpc(grpc: Grpc) -> UserDetails:
-        user, name = grpc.call.user, login
+        user = grpc.call.user
+        name = login
         if login != _CURRENT:
             await _require_admin(grpc, request)
         elif user is None:

@@ -31,7 +31,8 @@ from trio_extreme.errors import (
 from trio_extreme.model.backoff import backoff
 
 ATTEMPTS = 20
-FIRST_PAUSE, LONGEST_PAUSE = 0.01, 0.5
+FIRST_PAUSE = 0.01
+LONGEST_PAUSE = 0.5
 """The limit of the random pause after a conflict, and the pause between reads of a node that lags. Both double."""
 
 
@@ -85,7 +86,8 @@ class Conflicts:
 
     async def _reach(self, conflict: Conflict) -> None:
         """Read the stream of a conflict until it shows the leader's events."""
-        history, pauses = self._histories[conflict.stream], backoff(FIRST_PAUSE, LONGEST_PAUSE)
+        history = self._histories[conflict.stream]
+        pauses = backoff(FIRST_PAUSE, LONGEST_PAUSE)
         self._turn.begin(Step.READ)
         await catch_up(self._conn, history)
         self._turn.begin(Step.LAG)

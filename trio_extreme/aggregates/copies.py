@@ -34,16 +34,20 @@ def deep_copy(value: Any, memo: dict[int, Any]) -> Any:
         return memo[key]
     copy: Any
     if (slots := _slots_of(cls)) is not None:
-        copy = memo[key] = object.__new__(cls)
+        copy = object.__new__(cls)
+        memo[key] = copy
         _copy_attributes(value, copy, slots, memo)
     elif cls is dict and _are_atoms(map(type, value)):
-        copy = memo[key] = {}
+        copy = {}
+        memo[key] = copy
         copy.update(_copy_values(value, memo))
     elif cls is list:
-        copy = memo[key] = []
+        copy = []
+        memo[key] = copy
         copy.extend([deep_copy(item, memo) for item in value])
     elif cls is set and _are_atoms(map(type, value)):
-        copy = memo[key] = value.copy()
+        copy = value.copy()
+        memo[key] = copy
     elif cls is tuple and _are_atoms(map(type, value)):
         copy = value
     else:

@@ -133,6 +133,7 @@ class History(Generic[S, E]):
         body = self.types.decode(event)
         if body is not None:
             self._state = self._evolve(self._state, body)
-        self.number = number = event.number
+        number = event.number
+        self.number = number
         if key := key_of(event.id_bytes):
             self.commands[key] = self.commands.get(key, (number,))[0], number

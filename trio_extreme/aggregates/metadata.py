@@ -9,7 +9,8 @@ from trio_extreme.client.properties import MAX_INTEGER
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.events import RecordedEvent
 
-CORRELATION, CAUSATION = "$correlationId", "$causationId"
+CORRELATION = "$correlationId"
+CAUSATION = "$causationId"
 
 
 def merge_metadata(own: object, shared: object, cause: RecordedEvent | None) -> dict[str, Any] | None:

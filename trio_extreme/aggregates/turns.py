@@ -97,7 +97,8 @@ class Turn:
         self.outer = enclosing_turn()
         self.step = Step.QUEUE
         #: When the call was made, and when its step began.
-        self.called = self.step_began = trio.current_time()
+        self.called = trio.current_time()
+        self.step_began = self.called
         self.started = trio.Event()
         #: The unfinished calls that its function has made, in any task.
         self.nested: set[Turn] = set()
@@ -126,7 +127,8 @@ class Turn:
         self.started.set()
 
     def begin(self, step: Step) -> None:
-        self.step, self.step_began = step, trio.current_time()
+        self.step = step
+        self.step_began = trio.current_time()
 
     @contextmanager
     def calling(self, step: Step) -> Iterator[None]:

@@ -30,7 +30,8 @@ async def check_grpc(
     async with channel.running():
         with trio.move_on_after(seconds) as waiting:
             await _wait_for_end(call)
-        lost, has_http2 = channel.error, channel.bytes_received > 0
+        lost = channel.error
+        has_http2 = channel.bytes_received > 0
     if isinstance(lost, NoHttp2):
         raise ConnectionLost(str(lost))
     if waiting.cancelled_caught and has_http2:

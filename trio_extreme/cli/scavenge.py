@@ -79,7 +79,8 @@ async def scavenge(target: Target) -> None:
 
 async def _visit_all(cluster: Target, members: list[Member], head: Position | None) -> bool:
     """Scavenge each node, and return whether all have scavenge points."""
-    with_points, hints = 0, {}
+    with_points = 0
+    hints = {}
     # The leader comes last, so that a scavenge which fails everywhere does not burden it first.
     for member in sorted(members, key=lambda one: one.is_master):
         name = _name(member, cluster.settings)

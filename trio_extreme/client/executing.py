@@ -35,16 +35,21 @@ async def _reply_to(requests: RequestManager, append: Append, credentials: Crede
     try:
         written = await requests.call(append, credentials)
     except WrongExpectedVersion as error:
-        reply.result, reply.message = _Result.WrongExpectedVersion, str(error)
+        reply.result = _Result.WrongExpectedVersion
+        reply.message = str(error)
         if error.actual is not None:
             reply.current_version = error.actual
     except StreamDeleted as error:
-        reply.result, reply.message = _Result.StreamDeleted, str(error)
+        reply.result = _Result.StreamDeleted
+        reply.message = str(error)
     except AccessDenied as error:
-        reply.result, reply.message = _Result.AccessDenied, str(error)
+        reply.result = _Result.AccessDenied
+        reply.message = str(error)
     else:
         position = written.position or Position(-1, -1)
         reply.result = _Result.Success
-        reply.first_event_number, reply.last_event_number = written.first, written.last
-        reply.commit_position, reply.prepare_position = position.commit, position.prepare
+        reply.first_event_number = written.first
+        reply.last_event_number = written.last
+        reply.commit_position = position.commit
+        reply.prepare_position = position.prepare
     return reply  # noqa: ASYNC910 - a refusal was waited for

@@ -17,8 +17,10 @@ MAX_DEPTH = 30
 """Levels of objects and arrays. Each takes up to three of the 100 levels of messages that protobuf parses."""
 MAX_INTEGER = 2**53
 
-_TYPE_KEY, _FORMAT_KEY = "$schema.name", "$schema.format"
-_JSON_FORMATS, _BINARY_FORMATS = ("Json",), ("Bytes", "Protobuf", "Avro")
+_TYPE_KEY = "$schema.name"
+_FORMAT_KEY = "$schema.format"
+_JSON_FORMATS = ("Json",)
+_BINARY_FORMATS = ("Bytes", "Protobuf", "Avro")
 
 
 class _CannotTravel(Exception):

@@ -74,10 +74,13 @@ class Admission:
         is_new = entry is None
         entry = entry or self._begin(pair)
         if self.emitted and not entry.emitted:
-            entry.emitted, entry.ordered, entry.last = True, False, None
+            entry.emitted = True
+            entry.ordered = False
+            entry.last = None
         if entry.first is None and (first := await pair.source.event_at(None)):
             entry.first = Mark.of(first)
-        entry.selection, entry.renumber = str(self.selection), self.renumber
+        entry.selection = str(self.selection)
+        entry.renumber = self.renumber
         entry.ordered &= self.keep_order
         await self._warn(pair, entry)
         if is_new:
@@ -129,7 +132,9 @@ class Admission:
             leaves_out=self.selection.leaves_out,
         )
         if pair.record.is_format_1 and not pair.record.entries:
-            entry.began_in_format_1, entry.emitted, entry.ordered = True, True, False
+            entry.began_in_format_1 = True
+            entry.emitted = True
+            entry.ordered = False
         if pair.entries:
             entry.ordered = False
         return entry
@@ -161,7 +166,8 @@ def _without_stream_filter(selection: str) -> str:
 
 async def _find_unlisted(pair: Pair) -> tuple[list[str], list[str]]:
     """Return the renumbered and the expiring streams of a target that has no lists, as format 1 left it."""
-    renumbered, expiring = set(), set()
+    renumbered = set()
+    expiring = set()
     async for page in pair.target.log():
         for event in page:
             stream = event.stream

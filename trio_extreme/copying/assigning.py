@@ -44,7 +44,9 @@ class Assigner:
 
     def __init__(self, pair: Pair, selection: Selection, renumbered: NamedStreams, *, fills: bool) -> None:
         self.fills = fills
-        self._source, self._target, self._numbers = pair.source, pair.target, pair.numbers
+        self._source = pair.source
+        self._target = pair.target
+        self._numbers = pair.numbers
         self._opposite = pair.opposite
         self._selection = selection
         self._renumbered = renumbered
@@ -108,7 +110,8 @@ class Assigner:
         self, events: Sequence[CopiedEvent], numbering: Numbering, last: int
     ) -> tuple[list[Gap], set[CopiedEvent]]:
         """Return the new gaps, and the events that are in recorded ones."""
-        gaps, left_out = [], set()
+        gaps = []
+        left_out = set()
         following = last + 1
         for event in events:
             at, limit = numbering.locate(event.original.number)
@@ -135,7 +138,8 @@ class Assigner:
 
     async def _check_lost(self, event: CopiedEvent, size: int, last: int) -> None:
         """Raise `CopyStopped` if the gap before an event has some that an earlier part should have copied."""
-        stream, number = event.stream, event.original.number
+        stream = event.stream
+        number = event.original.number
         for earlier in await self._source.read(stream, number - 1, min(size, _SAMPLE), backwards=True):
             if earlier.number >= number - size and self._selection.convert(earlier, stream) is not None:
                 problem = f"it should have event {earlier.number} of the source, but ends at {last}"
@@ -193,7 +197,8 @@ class Assigner:
         return None
 
     def _is_newer_than_opposite(self, event: CopiedEvent) -> bool:
-        end, position = self._opposite and self._opposite.target_position, event.original.position
+        end = self._opposite and self._opposite.target_position
+        position = event.original.position
         return end is not None and position is not None and position > end
 
 

@@ -18,13 +18,15 @@ def cut_into_appends(
     events: Sequence[NewEvent], *, most_events: int = sys.maxsize, most_bytes: int = APPEND_BYTES
 ) -> Iterator[slice]:
     """Yield the slice of `events` for each append, in order. An event above `most_bytes` is alone in its own."""
-    start = total = 0
+    start = 0
+    total = 0
     for index, event in enumerate(events):
         # A character of a type can take more than one byte.
         size = len(event.data) + len(event.metadata) + 2 * len(event.type) + _EVENT_OVERHEAD
         if index > start and (total + size > most_bytes or index - start == most_events):
             yield slice(start, index)
-            start, total = index, 0
+            start = index
+            total = 0
         total += size
     if events:
         yield slice(start, len(events))

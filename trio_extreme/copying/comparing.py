@@ -45,7 +45,8 @@ class StreamComparison:
     def __init__(self, pair: Pair, selection: Selection) -> None:
         self.found: dict[str, str] = {}
         self._pair = pair
-        self._source, self._target = pair.source, pair.target
+        self._source = pair.source
+        self._target = pair.target
         self._selection = selection
         self._links = Links(pair, selection)
         # Events that only the target shows, in streams with `$maxAge`, by their stream, number and id on the source:
@@ -89,7 +90,8 @@ class StreamComparison:
             return is_deleted and without_truncation(original) == without_truncation(copy)
         if is_soft_delete(copy):
             return original is None
-        ours, theirs = parse_metadata(original), parse_metadata(copy)
+        ours = parse_metadata(original)
+        theirs = parse_metadata(copy)
         if without_truncation(original) != without_truncation(copy):
             return False
         wanted = await self._pair.numbers.find_next(stream, ours.truncate_before or 0)
@@ -104,7 +106,8 @@ class StreamComparison:
         return before <= following and (wanted <= following or self._selection.leaves_out)
 
     async def _compare_events(self, stream: str, metadata: Event | None) -> str:
-        originals, copies = Backwards(self._source, stream), Backwards(self._target, stream)
+        originals = Backwards(self._source, stream)
+        copies = Backwards(self._target, stream)
         numbering = await self._pair.numbers.load(stream, 0)
         is_empty = True
         while event := await originals.take():
@@ -160,7 +163,8 @@ class StreamComparison:
 
     async def _compare_ends(self, stream: str) -> str:
         """Compare the numbers with which two streams continue that show no event."""
-        ours, theirs = await self._source.last_number(stream), await self._target.last_number(stream)
+        ours = await self._source.last_number(stream)
+        theirs = await self._target.last_number(stream)
         if ours is None or self._selection.leaves_out or self._pair.opposite is not None:
             return ""
         following = 0 if theirs is None else theirs + 1

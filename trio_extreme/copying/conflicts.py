@@ -59,7 +59,8 @@ class Conflicts:
 
     def _find_rewritten(self, page: Sequence[LogEvent]) -> None:
         """Find the metadata that the server wrote after ours, when a soft-deleted stream came back."""
-        earlier, self._signed = self._signed, {}
+        earlier = self._signed
+        self._signed = {}
         self._rewritten.clear()
         for event in page:
             ours = self._signed.get(event.stream) or earlier.get(event.stream)
@@ -80,7 +81,8 @@ class Conflicts:
             )
 
     async def _is_copied(self, changes: Changes) -> bool:
-        source, stream = self.pair.source, changes.stream
+        source = self.pair.source
+        stream = changes.stream
         if await source.is_hard_deleted(stream):
             return True
         if changes.tombstone is not None:
@@ -134,7 +136,8 @@ class Conflicts:
         return all(group.own_stream("parked") != stream for group in (await read_groups(self.pair.target)).values())
 
     async def _refuse_other_event(self, event: Event) -> None:
-        source, stream = self.pair.source, event.stream
+        source = self.pair.source
+        stream = event.stream
         number = await self.pair.numbers.find_original(stream, event.number)
         if number is None:
             return
@@ -150,7 +153,9 @@ class Conflicts:
 
     async def _is_shared(self, event: Event) -> bool:
         """Return whether the source has used the name of an event's stream, and no copy is known to have written it."""
-        source, target, stream = self.pair.source, self.pair.target, event.stream
+        source = self.pair.source
+        target = self.pair.target
+        stream = event.stream
         if await target.event(stream, event.number) is None:
             return False
         try:

@@ -108,7 +108,8 @@ async def read_definitions(side: Source) -> Definitions:
 async def _read_definition(
     side: Source, name: str, listed: Mapping[str, ProjectionDetails] | None
 ) -> Definition | None:
-    stored, details = await side.last_object(DEFINITIONS + name), (listed or {}).get(name)
+    stored = await side.last_object(DEFINITIONS + name)
+    details = (listed or {}).get(name)
     is_enabled = bool(stored.get("enabled"))
     if details is not None:
         return Definition(name, stored, is_enabled or details.is_running, details.is_faulted)
@@ -142,7 +143,8 @@ def compare_definitions(pair: Pair, originals: Definitions, copies: Definitions)
     has_emitted = any(entry.emitted for entry in pair.entries)
     found = []
     for name in sorted({*originals.by_name, *copies.by_name}, key=lambda name: (name not in STANDARD, name)):
-        ours, theirs = originals.by_name.get(name), copies.by_name.get(name)
+        ours = originals.by_name.get(name)
+        theirs = copies.by_name.get(name)
         subject = f"projection {name!r}"
         if name in STANDARD and (ours is None or not (ours.is_enabled or (theirs and theirs.is_enabled))):
             continue

@@ -44,8 +44,10 @@ class Emissions:
 
     def __init__(self, writer: Writer) -> None:
         self._writer = writer
-        self._pair, self._notice = writer.pair, writer.notice
-        self._source, self._target = writer.pair.source, writer.pair.target
+        self._pair = writer.pair
+        self._notice = writer.notice
+        self._source = writer.pair.source
+        self._target = writer.pair.target
         self._copies_all = writer.entry.emitted
         self._named = NamedStreams(self._target, EMITTED, _INCLUDED if self._copies_all else _LEFT_OUT, self._notice)
         self._orphans = Orphans(self._pair)
@@ -112,7 +114,8 @@ class Emissions:
 
         async def examine(stream: str) -> None:
             self.streams.discard(stream)
-            last, copied = await self._source.last_number(stream), await self._target.last_number(stream)
+            last = await self._source.last_number(stream)
+            copied = await self._target.last_number(stream)
             if last is not None and (
                 copied is None or copied + 1 < await self._pair.numbers.find_next(stream, last + 1)
             ):

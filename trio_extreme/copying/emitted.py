@@ -17,7 +17,8 @@ from trio_extreme.copying.servers import Source
 from trio_extreme.model.events import LINK_TYPE, Event, NewEvent
 from trio_extreme.model.metadata import is_metastream, stream_of
 
-GROUPS, PARKED = "$persistentsubscription-", "-parked"
+GROUPS = "$persistentsubscription-"
+PARKED = "-parked"
 """The beginning and the end of the name of a stream with a group's parked events."""
 
 _VERSION = re.compile(r"-?\d+(:-?\d+){2,3}")
@@ -73,7 +74,8 @@ class EmittedStreams:
 
     async def learn(self, events: Iterable[Event], includes: Callable[[str], bool]) -> None:
         """Examine the streams of these events that have an emitted event, metadata or parked events among them."""
-        marked, streams = set(), set()
+        marked = set()
+        streams = set()
         for event in events:
             streams.add(event.stream)
             if is_emitted(event):

@@ -26,8 +26,10 @@ async def find_hidden(pair: Pair, stream: str, metadata: Event | None, *, is_fin
     `metadata` is the source's. `is_final` says that the target's projection has handled the source's events, and no
     others. Without that, nothing is hidden unless an event of the source is recognised.
     """
-    source, target = pair.source, pair.target
-    first, last = await target.first_event(stream), await target.last_number(stream)
+    source = pair.source
+    target = pair.target
+    first = await target.first_event(stream)
+    last = await target.last_number(stream)
     if first is None or last is None or not is_emitted(first):
         return 0
     shown = await _shown_numbers(source, stream, metadata)
@@ -61,7 +63,8 @@ async def _shown_numbers(source: Source, stream: str, metadata: Event | None) ->
     """Return the numbers that a stream shows, or None if it hides nothing."""
     if is_soft_delete(metadata):
         return range(0)
-    first, last = await source.first_event(stream), await source.last_number(stream)
+    first = await source.first_event(stream)
+    last = await source.last_number(stream)
     if last is None:
         return None
     # A backup shows events that have expired since it was made.

@@ -24,7 +24,8 @@ async def warn_of_lost_input(source: Source, notice: Callable[[str], object], *,
         notice(f"projections whose input has lost events cannot be listed: {error}")
         return
     for projection, streams in (await find_lost_input(source, projections)).items():
-        effect, ways = "reach a different state", "start its query from the old state in $init"
+        effect = "reach a different state"
+        ways = "start its query from the old state in $init"
         # With another query on the target, a cut-over would list an update.
         ways += ", on the source too" * isinstance(source, Server)
         if projection.emits and not copies_emitted:

@@ -23,7 +23,8 @@ from trio_extreme.net.waits import waiting_for
 
 RestoreParked: TypeAlias = Callable[[], Awaitable[None]] | None
 
-_PATIENCE, _POLL = 5.0, 0.05
+_PATIENCE = 5.0
+_POLL = 0.05
 """Seconds that a server gets to delete the streams of a group."""
 
 
@@ -32,8 +33,10 @@ class GroupLoader:
 
     def __init__(self, target: Server, group: Group) -> None:
         assert group.settings is not None
-        self._target, self._conn = target, target.conn
-        self._group, self._settings = group, group.settings
+        self._target = target
+        self._conn = target.conn
+        self._group = group
+        self._settings = group.settings
 
     async def create(self, restore: RestoreParked) -> None:
         if restore is not None:

@@ -97,7 +97,8 @@ def parse_marker(text: str, name: str) -> Marker:
 
 async def find_landmarks(side: Source) -> Landmarks:
     """Return the first event of a log, and events of programs near both ends. Any of them identifies the log."""
-    oldest, newest = await side.read_log(None), await side.read_log(None, backwards=True)
+    oldest = await side.read_log(None)
+    newest = await side.read_log(None, backwards=True)
     events = list(oldest[:1])
     for page in (oldest, newest):
         events += [event for event in page if not event.stream.startswith("$")][:1]

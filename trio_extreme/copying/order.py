@@ -24,14 +24,16 @@ async def find_overtaken(source: Source, target: Source, includes: Callable[[str
             rows = [(_key(event), rank) for rank, event in enumerate(page, count) if _counts(event, includes)]
             database.executemany("INSERT INTO ranks VALUES (?, ?)", rows)
             count += len(page)
-        reached, previous = -1, ""
+        reached = -1
+        previous = ""
         async for page in source.log():
             for event in (event for event in page if _counts(event, includes)):
                 # Several events of a stream may have the same id.
                 query = "SELECT count(*), min(rank) FILTER (WHERE rank > ?) FROM ranks WHERE key = ?"
                 copies, rank = database.execute(query, (reached, _key(event))).fetchone()
                 if rank is not None:
-                    reached, previous = rank, f"event {event.number} of stream {event.stream!r}"
+                    reached = rank
+                    previous = f"event {event.number} of stream {event.stream!r}"
                 elif copies:
                     found.setdefault(event.stream, f"event {event.number} comes before {previous} in the target's log")
             if len(found) >= most:

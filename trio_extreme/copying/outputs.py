@@ -50,7 +50,8 @@ class OutputComparison:
         assert isinstance(pair.source, Server)
         self.found: dict[str, str] = {}
         self._pair = pair
-        self._source, self._target = pair.source, pair.target
+        self._source = pair.source
+        self._target = pair.target
         self._has_same_input = not str(selection) and not pair.has_other_sources
         self._notice = notice
         self._ours: Sequence[Projection] = ()
@@ -71,7 +72,9 @@ class OutputComparison:
         """Wait for the projections of both servers, and compare their states."""
         remaining: list[Projection] = []
         try:
-            self._ours, self._theirs = await read_projections(self._source), await read_projections(self._target)
+            originals = await read_projections(self._source)
+            self._theirs = await read_projections(self._target)
+            self._ours = originals
             # The comparison of the definitions names all others.
             names = {one.name for one in self._theirs if not one.is_engine_2}
             remaining = [one for one in self._ours if one.name in names and not one.is_engine_2]
@@ -157,7 +160,8 @@ class OutputComparison:
 
     async def compare(self, stream: str) -> None:
         """Compare an emitted stream."""
-        ours, theirs = await self._source.is_hard_deleted(stream), await self._target.is_hard_deleted(stream)
+        ours = await self._source.is_hard_deleted(stream)
+        theirs = await self._target.is_hard_deleted(stream)
         if ours != theirs:
             self.found[stream] = f"it is hard-deleted on the {'source' if ours else 'target'} only"
         if ours or theirs:
@@ -240,7 +244,8 @@ class OutputComparison:
 
     async def _compare_events(self, stream: str, emitters: Sequence[Projection]) -> str:
         """Compare from the end, because a reset shifts the numbers."""
-        originals, copies = Backwards(self._source, stream), Backwards(self._target, stream)
+        originals = Backwards(self._source, stream)
+        copies = Backwards(self._target, stream)
         # Each server counts the age from the time at which it emitted an event.
         expires = parse_metadata(await self._source.last_event(metastream(stream))).max_age is not None
         while event := await originals.take():
@@ -255,14 +260,16 @@ class OutputComparison:
 
     async def _are_alike(self, stream: str, emitters: Sequence[Projection], event: Event, copy: Event) -> bool:
         if event.type == copy.type == LINK_TYPE:
-            one, other = await follow_link(self._source, event), await follow_link(self._target, copy)
+            one = await follow_link(self._source, event)
+            other = await follow_link(self._target, copy)
             if one is None or other is None:
                 return one is other
             if not is_emitted(one):
                 return (one.stream, one.id_bytes) == (other.stream, other.id_bytes)
             if one.stream != other.stream:
                 return False
-            event, copy = one, other
+            event = one
+            copy = other
         if event.type != copy.type:
             return False
         if event.data == copy.data or (ours := parse(event.data)) == (theirs := parse(copy.data)):

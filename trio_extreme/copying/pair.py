@@ -91,7 +91,8 @@ async def is_same_server(source: Source, target: Server) -> bool:
     """Return whether each side has the other's last event at the same position and with the same time."""
     if not isinstance(source, Server) or not _is_same(await source.event_at(None), await target.event_at(None)):
         return False
-    ours, theirs = await source.last_in_log(), await target.last_in_log()
+    ours = await source.last_in_log()
+    theirs = await target.last_in_log()
     if await _has(source, theirs) and await _has(target, ours):
         return True
     await trio.sleep(_REPLICATION)

@@ -47,7 +47,8 @@ async def copy_parked(pair: Pair, stream: str) -> None:
 
 async def uncover_parked(pair: Pair, stream: str) -> None:
     """Show the parked events again that were copied with the log, and deleted with their group on the target."""
-    last, first = await pair.source.last_number(stream), await pair.source.first_event(stream)
+    last = await pair.source.last_number(stream)
+    first = await pair.source.first_event(stream)
     if last is None:
         return
     wanted = await pair.numbers.find_next(stream, last + 1 if first is None else first.number)
@@ -73,7 +74,8 @@ async def find_miscount(target: Server, group: Group) -> tuple[int, int] | None:
     stream = group.own_stream("parked")
     if await target.is_hard_deleted(stream) or await last_number(target.conn, stream) == NO_STREAM:
         return None
-    first, last = await target.first_event(stream), await target.last_number(stream)
+    first = await target.first_event(stream)
+    last = await target.last_number(stream)
     count = 0 if first is None or last is None else last + 1 - first.number
     # If the target cannot be asked, assume what it shows for a group without a checkpoint.
     shown: int | None = 0
@@ -114,7 +116,8 @@ async def needs_parked(pair: Pair, stream: str) -> bool:
 
 async def _has_own_changes(side: Source, stream: str) -> bool:
     """Return whether a server has parked or replayed events since a copy wrote the list."""
-    event, last = await side.last_event(metastream(stream)), await side.last_number(stream)
+    event = await side.last_event(metastream(stream))
+    last = await side.last_number(stream)
     if is_soft_delete(event) or last is None:
         return False
     end = parse_metadata(event).custom.get(_END)

@@ -32,10 +32,12 @@ T = TypeVar("T")
 BEFORE_LOG = Position(0, 0, inclusive=True)
 BEFORE_STREAM = -1
 
-_WINDOW, _UNORDERED_WINDOW = 1000, 40_000
+_WINDOW = 1000
+_UNORDERED_WINDOW = 40_000
 """Events on each side of a checkpoint that are looked for. Without order, an event stays in its part of the log."""
 
-_PATIENCE, _POLL = 3.0, 0.25
+_PATIENCE = 3.0
+_POLL = 0.25
 """Seconds for which a projected stream may stand still before its projection is taken to be done, or off."""
 
 _COPIED = Selection()
@@ -76,12 +78,14 @@ class Positions:
 
         With `may_repeat`, handled events may come again if the target has them in another order.
         """
-        source, target = self.pair.source, self.pair.target
+        source = self.pair.source
+        target = self.pair.target
         if not await self.is_projected(stream):
             return await self.pair.numbers.find_next(stream, checkpoint + 1) - 1
         if checkpoint == BEFORE_STREAM:
             return checkpoint
-        before, after = source.pages(stream, checkpoint, backwards=True), source.pages(stream, checkpoint + 1)
+        before = source.pages(stream, checkpoint, backwards=True)
+        after = source.pages(stream, checkpoint + 1)
         sides = await self._read_sides(stream, before, after)
         if sides.anchor is None:
             return BEFORE_STREAM
@@ -164,7 +168,8 @@ class Positions:
     async def _read_sides(
         self, stream: str, before: AsyncIterable[Sequence[Event]], after: AsyncIterable[Sequence[Event]] | None
     ) -> _Sides:
-        sides, in_order = _Sides(late=await read_late(self.pair)), 0
+        sides = _Sides(late=await read_late(self.pair))
+        in_order = 0
         async for page in before:
             events = [event for event in page if _subject(stream, event)]
             self._refuse_untranslatable(stream, page)
@@ -238,7 +243,8 @@ class Positions:
         """Return whether the target has the anchor, and its last handled event before which none is unhandled."""
         waiting = sides.waiting.copy()
         cut: Event | None = None
-        has_anchor, passed = False, 0
+        has_anchor = False
+        passed = 0
         async for page in backwards:
             for event in page:
                 if _subject(stream, event) is None:
@@ -251,7 +257,8 @@ class Positions:
                     if cut is not None and await self._is_shown(stream, event):
                         if not may_repeat:
                             raise _mixed(stream)
-                        cut, passed = None, 0
+                        cut = None
+                        passed = 0
                 elif key in sides.handled:
                     has_anchor |= key == sides.anchor
                     # Unhandled events may come before a late one. A link may lead to a placeholder, which is not

@@ -31,7 +31,8 @@ REGISTRY = f"{DEFINITIONS}$all"
 PATIENCE = 30.0
 """Seconds that the projections of a server get to catch up."""
 
-_CREATED, _DELETED = "$ProjectionCreated", "$ProjectionDeleted"
+_CREATED = "$ProjectionCreated"
+_DELETED = "$ProjectionDeleted"
 _FIRST_ID = 2**31 - 2
 """The id that servers give a projection in place of 0."""
 
@@ -100,7 +101,8 @@ async def read_projections(side: Source) -> list[Projection]:
     are_ids = any(name.startswith("$") for name in creations)
     projections = []
     for name in sorted(name for name in creations if name and not name.startswith("$")):
-        stored, creation = await side.last_object(DEFINITIONS + name), creations[name]
+        stored = await side.last_object(DEFINITIONS + name)
+        creation = creations[name]
         checkpoints = await side.read(f"{DEFINITIONS}{name}-checkpoint", None, 1, backwards=True)
         own_id = str(creation.number or _FIRST_ID) if are_ids else next(map(emitter_of, checkpoints), None)
         # Admins can write anything to these streams, and no server would run it.

@@ -20,8 +20,10 @@ from trio_extreme.model.values import NO_STREAM, Position
 PROGRESS = "$copy-progress"
 FORMAT = 2
 
-_TYPE, _FORMAT_1_TYPE = "$copy-record", "CopyProgress"
-_KEPT, _KEPT_IN_FORMAT_1 = 10, 100
+_TYPE = "$copy-record"
+_FORMAT_1_TYPE = "CopyProgress"
+_KEPT = 10
+_KEPT_IN_FORMAT_1 = 100
 """Events that `PROGRESS` keeps. Before its first checkpoint, a copy of format 1 has written only this limit."""
 
 _DAMAGED = (ValueError, LookupError, TypeError, AttributeError, InvalidArgument)
@@ -86,7 +88,8 @@ class Entry:
         self.leaves_out |= other.leaves_out
         self.has_placeholders |= other.has_placeholders
         if other.last and other.emitted == self.emitted and (not self.last or self.last.position < other.last.position):
-            self.last, self.target_position = other.last, other.target_position
+            self.last = other.last
+            self.target_position = other.target_position
 
 
 class Record:
@@ -129,7 +132,8 @@ class Record:
         except WrongExpectedVersion:
             await self.load()
             return False
-        self.entries, self.is_format_1 = entries, False
+        self.entries = entries
+        self.is_format_1 = False
         if is_first:
             # An update keeps the `$tb` with which a server hides a record that was deleted.
             await retry(self._conn.update_metadata, PROGRESS, max_count=_KEPT)

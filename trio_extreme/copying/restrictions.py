@@ -93,7 +93,9 @@ class Restricted:
 
     def decide(self, hidden: int, *, is_target_in_use: bool) -> dict[str, object] | None:
         """Return the metadata that the target needs, or None if it has that. `hidden` is the `$tb`, or 0 to keep it."""
-        stream, original, current = self.stream, self.original, self.current
+        stream = self.stream
+        original = self.original
+        current = self.current
         # Rights that somebody has set on the target give way only to the source's own, and only before the move.
         is_set_on_target = not (_is_usual(stream, current) or self.is_from_copy)
         stays = is_set_on_target and (is_target_in_use or self.is_from_target or _is_usual(stream, original))
@@ -114,7 +116,8 @@ class Restrictions:
 
     def __init__(self, pair: Pair, entry: Entry, metadata: MetadataWriter, notice: Callable[[str], object]) -> None:
         self._pair = pair
-        self._source, self._target = pair.source, pair.target
+        self._source = pair.source
+        self._target = pair.target
         self._entry = entry
         self._metadata = metadata
         self._notice = notice

@@ -25,7 +25,8 @@ from trio_extreme.operations.reading import RECREATION_TIMEOUT
 E = TypeVar("E", bound=Event)
 Result = TypeVar("Result")
 
-LOG_PAGE, PAGE_BYTES = 4000, 4 * 1024 * 1024
+LOG_PAGE = 4000
+PAGE_BYTES = 4 * 1024 * 1024
 """The size of a page of the log."""
 
 _STREAM_PAGE = 500

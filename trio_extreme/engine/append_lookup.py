@@ -57,9 +57,11 @@ class AppendLookup:
         # Every event from this number up was seen.
         self._lowest: float = inf
         # The last events in a row that are older than the append.
-        self._old_events = self._old_bytes = 0
+        self._old_events = 0
+        self._old_bytes = 0
         self._complete = False
-        self._events = self._bytes = 0
+        self._events = 0
+        self._bytes = 0
         self.done = not self._missing
 
     def operation(self, count: int, *, require_master: bool | None = True) -> SearchStream:
@@ -74,7 +76,8 @@ class AppendLookup:
         self._events += len(page.events)
         self._bytes += page.size
         if self._expected is None:
-            self._expected = self.last_number = page.last_number
+            self._expected = page.last_number
+            self.last_number = self._expected
         gapless = True
         for event in page.events:
             gapless = gapless and event.number == self._expected
@@ -84,7 +87,8 @@ class AppendLookup:
                 self._old_events += 1
                 self._old_bytes += len(event.data) + len(event.metadata)
             else:
-                self._old_events = self._old_bytes = 0
+                self._old_events = 0
+                self._old_bytes = 0
             if gapless:
                 self._lowest = event.number
             if self._missing[event.id_bytes]:

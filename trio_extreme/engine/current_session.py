@@ -74,7 +74,8 @@ class CurrentSession:
 
     def disconnect(self) -> None:
         """Keep nothing of a session that has ended."""
-        self._session = self._nursery = None
+        self._session = None
+        self._nursery = None
 
     @property
     def session(self) -> Session | None:
@@ -138,7 +139,8 @@ class CurrentSession:
         Nothing is left if the refusal came in an earlier session, by its `number`. Requests that are under way still
         get their answers for `LAST_ANSWERS` seconds. The others are sent again as after a lost connection.
         """
-        nodes, session = self._nodes, self.session
+        nodes = self._nodes
+        session = self.session
         # With a single address, a caller who insists on the master wants to know whether this node is it.
         if not nodes.follows or not (nodes.is_cluster or operation.require_master is None):
             return False

@@ -39,7 +39,8 @@ CHECK_INTERVAL = 10.0
 LONGEST_ELECTION = 6.0
 """Seconds after which a leaderless node is taken for cut off. In recorded elections, nodes were leaderless for five."""
 
-_RECHECK_INTERVAL, _RECHECK_TIME = 2.0, 60.0
+_RECHECK_INTERVAL = 2.0
+_RECHECK_TIME = 60.0
 """A leaderless node is checked more often, but only for a while: all clients do so during an outage."""
 
 _MAX_SOURCES = 20
@@ -65,8 +66,10 @@ class IsolationWatch:
     """The checks of one session."""
 
     def __init__(self, session: Session, nodes: NodeSelector, current: CurrentSession, connect: Connect) -> None:
-        self._session, self._settings = session, session.settings
-        self._nodes, self._node = nodes, nodes.chosen
+        self._session = session
+        self._settings = session.settings
+        self._nodes = nodes
+        self._node = nodes.chosen
         self._current = current
         self._connect = connect
         self._address = nodes.address
@@ -84,7 +87,8 @@ class IsolationWatch:
 
     async def _watch_leaderless(self) -> bool:
         """Return True if the node is being left, and False once it has a leader or cannot be checked any more."""
-        since = seen = trio.current_time()
+        since = trio.current_time()
+        seen = since
         reminder: Reminder | None = None
         while trio.current_time() - seen < 3 * CHECK_INTERVAL:
             is_early = trio.current_time() - since < _RECHECK_TIME

@@ -49,7 +49,8 @@ class RequestLimiter:
 
     async def acquire(self, request: Limited) -> None:
         """Wait until a request is admitted. Raises its error if it fails before."""
-        turn = self.waiting[request] = trio.Event()
+        turn = trio.Event()
+        self.waiting[request] = turn
         try:
             await turn.wait()
         except BaseException:

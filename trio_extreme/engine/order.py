@@ -54,7 +54,9 @@ class StreamQueue:
         """Hold a change that was sent and must be sent again."""
         del self.under_way[request]
         self.held[request] = None
-        self.is_shuffled, self.is_flowing, self.scout = True, False, None
+        self.is_shuffled = True
+        self.is_flowing = False
+        self.scout = None
 
     def is_next(self, request: Change) -> bool:
         """True if nothing is under way, and this is the earliest change that is held."""
@@ -153,7 +155,8 @@ class ChangeOrder:
         if request in queue.under_way:
             del queue.under_way[request]
             if request is queue.scout:
-                queue.is_flowing, queue.scout = request.answer is not None, None
+                queue.is_flowing = request.answer is not None
+                queue.scout = None
         else:
             del queue.held[request]
             if search := queue.search:
@@ -199,7 +202,8 @@ class ChangeOrder:
         for queue in self._queues.values():
             for request in tuple(queue.under_way):
                 queue.take_back(request)
-            queue.is_flowing, queue.search = False, None
+            queue.is_flowing = False
+            queue.search = None
 
     def forget_server(self) -> None:
         """Rely on nothing that the last server has said. The next may have been restored from a backup."""
@@ -210,7 +214,8 @@ class ChangeOrder:
     def _add_queue(self, stream: str) -> StreamQueue:
         if len(self._queues) >= self._max_queues:
             self._forget_idle()
-        queue = self._queues[stream] = StreamQueue()
+        queue = StreamQueue()
+        self._queues[stream] = queue
         return queue
 
     def _forget_idle(self) -> None:
@@ -243,7 +248,8 @@ class ChangeOrder:
 
     def _try_send(self, queue: StreamQueue, request: Change) -> bool:
         """Send a change if there is a session and it may follow those under way. Return whether it was sent."""
-        operation, earlier = request.operation, queue.last_sent
+        operation = request.operation
+        earlier = queue.last_sent
         if (self._batches or operation.other_streams) and self._waits_elsewhere(request):
             return False
         if queue.under_way:
@@ -276,7 +282,8 @@ class ChangeOrder:
 
     def _waits_elsewhere(self, request: Change) -> bool:
         """True if a batch holds one of its streams, or it is not the next in the queue of one of its other streams."""
-        own, others = request.operation.changed_stream, request.operation.other_streams
+        own = request.operation.changed_stream
+        others = request.operation.other_streams
         if any(own in batch or not batch.isdisjoint(others) for batch in self._batches):
             return True
         return not all(self._queues[stream].is_next(request) for stream in others)

@@ -131,7 +131,8 @@ class Pipeline:
 
     async def _send_batches(self, session: Session) -> None:  # noqa: ASYNC910 - as above
         """Send batches until an append has to go alone, or something fails. Return when all have their outcomes."""
-        window, order = self._window, self._requests.order
+        window = self._window
+        order = self._requests.order
         while self._error is None and self._current.session is session and not (window and window[-1].batch.is_broken):
             appends = self._take_next()
             streams = frozenset([stream.removeprefix("$$") for stream in {append[0] for append in appends}])
@@ -153,7 +154,8 @@ class Pipeline:
         first = self._outcomes.index(self._error)
         if not any(isinstance(each, WriteResult | OutcomeUnknown) for each in self._outcomes[first:]):
             del self._outcomes[first:]
-            self._next, self._error = first, None
+            self._next = first
+            self._error = None
 
     def _may_pass(self, error: TrioExtremeError) -> bool:
         """Return whether a single append would wait for a leader, or get new credentials, after this error."""

@@ -35,7 +35,8 @@ def needs_confirmation(request: PendingRequest[Any], refusal: ServerError) -> bo
 
 
 def _may_lack_events(conflict: WrongExpectedVersion) -> bool:
-    expected, actual = conflict.expected, conflict.actual
+    expected = conflict.expected
+    actual = conflict.actual
     if expected == STREAM_EXISTS:
         return True
     if expected is None or expected < 0 or expected == TOO_HIGH:
@@ -45,7 +46,8 @@ def _may_lack_events(conflict: WrongExpectedVersion) -> bool:
 
 async def refusal_stands(request: PendingRequest[Any], current: CurrentSession, seconds: float) -> bool:
     """Return whether the node that refused this change shows within `seconds` that it leads, or cannot be asked to."""
-    session, operation = current.session, request.operation
+    session = current.session
+    operation = request.operation
     if session is None or session.number != request.session:
         await trio.lowlevel.checkpoint()
         return False

@@ -61,7 +61,8 @@ class AutoAck:
         """Note that a taker has just got its events."""
         self._watch(taker)
         # A copy, because the user may change the list.
-        self._work, self._is_same_loop = _Work(list(taker.events), taker, taker.interruptions()), True
+        self._work = _Work(list(taker.events), taker, taker.interruptions())
+        self._is_same_loop = True
 
     def ask(self, asker: Caller, frame: FrameType | None) -> None:
         """Settle the events in work, because this frame asks for the next."""
@@ -89,7 +90,8 @@ class AutoAck:
 
     def body_ended(self, error: BaseException | None) -> None:
         """Ack the last events, if they are finished and the block has ended without an exception."""
-        work, self._work = self._work, None
+        work = self._work
+        self._work = None
         if work is not None and self._is_done and error is None:
             self._settle(work.events, None)
 

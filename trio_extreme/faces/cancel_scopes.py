@@ -42,8 +42,10 @@ class CancelScope:
 
     def __init__(self) -> None:
         self._deadline = inf
-        self._cancel_called = self._cancelled_caught = False
-        self._was_entered = self._is_active = False
+        self._cancel_called = False
+        self._cancelled_caught = False
+        self._was_entered = False
+        self._is_active = False
         # They wake the calls that wait in the block.
         self._wakers: set[Callable[[], None]] = set()
 

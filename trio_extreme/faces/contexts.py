@@ -25,6 +25,8 @@ def run_in(context: Context, function: Callable[[], Coroutine[Any, Any, T]]) -> 
             # An error and this frame would keep each other alive.
             del message
         try:
-            step, message = coroutine.send, (yield request)
+            step = coroutine.send
+            message = yield request
         except BaseException as error:  # noqa: ASYNC103, BLE001 - the coroutine raises it
-            step, message = coroutine.throw, error
+            step = coroutine.throw
+            message = error

@@ -16,7 +16,8 @@ class Doorbell:
     """A pair of sockets."""
 
     def __init__(self) -> None:
-        self.sockets = self._receiver, self._sender = socket.socketpair()
+        self.sockets = socket.socketpair()
+        self._receiver, self._sender = self.sockets
         self._is_closed = False
         self._rings: set[object] = set()
         for each in self.sockets:

@@ -45,7 +45,9 @@ class Home(Job):
         self._failure: Exception | None = None
         self._scope = trio.CancelScope()
         self._queue = trio.StrictFIFOLock()
-        self._answered, self._closing, self._left = trio.Event(), trio.Event(), trio.Event()
+        self._answered = trio.Event()
+        self._closing = trio.Event()
+        self._left = trio.Event()
 
     @property
     def has_failed(self) -> bool:
@@ -77,7 +79,8 @@ class Home(Job):
                 "exits, or allow the process more threads"
             )
         if self.stage is Stage.UNUSED and not self._is_closed:
-            self.stage, self.context = Stage.OPENING, context
+            self.stage = Stage.OPENING
+            self.context = context
             self.thread.post(self)
         if self.stage is Stage.OPENING or self._queue.locked():
             await self._wait_in_order()

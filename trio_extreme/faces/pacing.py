@@ -19,13 +19,17 @@ from trio_extreme.faces.clock import now
 from trio_extreme.faces.thread import TrioThread
 from trio_extreme.reading.readers import TURN
 
-_SHORTEST_REST, _REST_AT_A_CALL, _LONGEST_REST = 0.001, 0.1, 0.5
+_SHORTEST_REST = 0.001
+_REST_AT_A_CALL = 0.1
+_LONGEST_REST = 0.5
 """Seconds between two looks at the loop. The longest is below the second that servers allow for a heartbeat."""
 
-_BUSY_STEP, _LONGEST_BUSY_REST = 0.0005, 0.01
+_BUSY_STEP = 0.0005
+_LONGEST_BUSY_REST = 0.01
 """Seconds that each turn that leaves Trio idle adds to the rest of a busy loop, and the limit of that."""
 
-_BUSY, _AWAKE = 0.25, 0.02
+_BUSY = 0.25
+_AWAKE = 0.02
 """The shares of the time that a loop computes from which it is busy, and may be busy on an overloaded machine."""
 
 _pacers: WeakValueDictionary[tuple[TrioThread, int], _Pacer] = WeakValueDictionary()
@@ -61,7 +65,8 @@ class _Pacer:
         if not self._thread.has_work:
             del _pacers[self._thread, id(self._loop)]
             return
-        elapsed, computed = now() - began, time.thread_time() - computed
+        elapsed = now() - began
+        computed = time.thread_time() - computed
         is_busy = computed > _BUSY * elapsed
         if is_busy or (self.rest >= _REST_AT_A_CALL and computed > _AWAKE * elapsed):
             self._give_way()

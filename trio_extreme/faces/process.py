@@ -26,7 +26,8 @@ _workers_belong_to = os.getpid()
 
 def find_obstacle() -> str | None:
     """Return why Trio cannot run in a thread of this process, or None if it can."""
-    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
+    gevent = sys.modules.get("gevent.monkey")
+    eventlet = sys.modules.get("eventlet.patcher")
     if (gevent and gevent.is_module_patched("threading")) or (eventlet and eventlet.is_monkey_patched("thread")):
         return _GREENLETS
     return None if sys.platform == "win32" or hasattr(select, "epoll") or hasattr(select, "kqueue") else _GREENLETS

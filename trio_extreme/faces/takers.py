@@ -18,7 +18,8 @@ class Caller(Taker, ABC):
         self.frame = frame
         self.taken = ()
         # asyncio and threading do not list the children of a task or thread, so assume that it has some.
-        self.has_children, self.helpers = True, set()
+        self.has_children = True
+        self.helpers = set()
 
     @staticmethod
     @abstractmethod

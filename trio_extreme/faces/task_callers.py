@@ -38,7 +38,8 @@ class TaskCaller(Caller):
         cancel: object = self.key.cancel
         if not isinstance(cancel, _CountingCancel):
             try:
-                self.key.cancel = cancel = _CountingCancel(self.key)  # type: ignore[method-assign]
+                cancel = _CountingCancel(self.key)
+                self.key.cancel = cancel  # type: ignore[method-assign]
             except AttributeError:
                 # Without a count, the work always counts as interrupted.
                 return object()

@@ -144,7 +144,10 @@ class TrioThread:
     def disown_if_inherited(self) -> None:
         if self._process != os.getpid():
             self._sockets.close()
-            self.state, self._doorbell, self._thread, self._ending = State.INHERITED, None, None, None
+            self.state = State.INHERITED
+            self._doorbell = None
+            self._thread = None
+            self._ending = None
 
     def _start(self) -> None:
         if obstacle := find_obstacle():
@@ -165,7 +168,8 @@ class TrioThread:
 
     def _fail(self, message: str, cause: BaseException | None) -> None:
         self._failure = message, cause
-        self.state, self._doorbell = State.FAILED, None
+        self.state = State.FAILED
+        self._doorbell = None
         self._fail_jobs()
 
     def _fail_jobs(self) -> None:
@@ -186,7 +190,9 @@ class TrioThread:
         # After a failure it is never released.
         if not self._serving.acquire(blocking=False):
             return
-        self.state, self.refusal, self._thread = State.STARTING, refusal, threading.current_thread()
+        self._thread = threading.current_thread()
+        self.state = State.STARTING
+        self.refusal = refusal
         try:
             if refusal is None:
                 discard_inherited_workers()
@@ -199,7 +205,8 @@ class TrioThread:
             self._crash(error)
             return  # noqa: ASYNC104 - outside Trio
         finally:
-            self.refusal = self._thread = None
+            self.refusal = None
+            self._thread = None
         self.state = State.ABSENT
         self._serving.release()
         if self._posted:
@@ -223,7 +230,8 @@ class TrioThread:
         async with trio.open_nursery() as nursery:
             # If a crash cancels the jobs, they need what is posted in order to end.
             with trio.CancelScope(shield=True) as self._answering:
-                self.state, self._doorbell = State.RUNNING, doorbell
+                self.state = State.RUNNING
+                self._doorbell = doorbell
                 try:
                     await self._answer(doorbell, nursery)
                 except Exception as error:
@@ -270,7 +278,8 @@ class TrioThread:
 
     def _end_if_idle(self) -> None:
         if self.state is State.RUNNING and not self._running and not self._posted:
-            self.state, self._doorbell = State.ENDING, None
+            self.state = State.ENDING
+            self._doorbell = None
             self._note_ending()
             self._answering.cancel()
 

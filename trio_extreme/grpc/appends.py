@@ -83,12 +83,15 @@ def _encode_metadata(type: str, is_json: bool) -> bytes:  # noqa: FBT001 - the c
 
 
 def _encode_pieces(append: Append) -> Iterator[bytes]:
-    events, first, size = append.events, 0, len(append.stream.encode())
+    events = append.events
+    first = 0
+    size = len(append.stream.encode())
     for index, event in enumerate(events):
         event_size = len(event.data) + len(event.metadata) + len(_encode_metadata(event.type, event.is_json)) + 64
         if size + event_size > MAX_MESSAGE and index > first:
             yield _encode_piece(append, events[first:index], is_first=not first, is_final=False)
-            first, size = index, 0
+            first = index
+            size = 0
         size += event_size
     yield _encode_piece(append, events[first:], is_first=not first, is_final=True)
 
@@ -139,7 +142,9 @@ class AppendCalls:
         self._abandoned: set[int] = set()
         self._call: ClientCall | None = None
         self._expires = 0.0
-        self._is_scheduled = self._is_spent = self._has_answered = False
+        self._is_scheduled = False
+        self._is_spent = False
+        self._has_answered = False
         self._unprocessed = 0
         # How far the call had come at the last check, and for how many seconds it has been there.
         self._progress = (0, 0, 0)
@@ -166,7 +171,8 @@ class AppendCalls:
 
         A slow call is left alone: another one would only start the same upload again.
         """
-        call, before = self._call, self._progress
+        call = self._call
+        before = self._progress
         if call is None or not (call.stream_id and call.has_data):
             self._progress = (0, 0, 0)
             return
@@ -198,8 +204,10 @@ class AppendCalls:
             self._call.send_later(self._make)
 
     def _end_call(self) -> None:
-        call, self._call = self._call, None
-        self._is_spent = self._has_answered = False
+        call = self._call
+        self._call = None
+        self._is_spent = False
+        self._has_answered = False
         if call is not None and self._abandoned:
             # An append that was sent is still carried out, which a reset might prevent.
             call.on_receive = None
@@ -213,8 +221,12 @@ class AppendCalls:
     def _make(self) -> bytes:
         """Return the next messages, and mark their appends as sent."""
         assert self._call is not None
-        waiting, requests, now = self._waiting, self._session.requests, trio.current_time()
-        timeout, sent, size = self._session.settings.attempt_timeout, self._call.bytes_sent, 0
+        waiting = self._waiting
+        requests = self._session.requests
+        now = trio.current_time()
+        timeout = self._session.settings.attempt_timeout
+        sent = self._call.bytes_sent
+        size = 0
         if not sent:
             self._expires = now + MAX_AGE
         self._is_spent = bool(sent) and (now >= self._expires or self._call.is_retiring)
@@ -246,7 +258,8 @@ class AppendCalls:
         self._session.count(received=len(messages))
         try:
             for answer in map(streams.BatchAppendResp.FromString, messages):
-                self._has_answered, self._unprocessed = True, 0
+                self._has_answered = True
+                self._unprocessed = 0
                 correlation = answer.correlation_id.structured.least_significant_bits
                 if correlation in self._unanswered:
                     del self._unanswered[correlation]
@@ -277,7 +290,9 @@ class AppendCalls:
             self._fail(self._explain(error))
         else:
             self._call = None
-            self._is_scheduled = self._is_spent = self._has_answered = False
+            self._is_scheduled = False
+            self._is_spent = False
+            self._has_answered = False
             self._schedule()
 
     def _take_back(self) -> None:
@@ -304,14 +319,19 @@ class AppendCalls:
 
     def _fail(self, error: Exception) -> None:
         unanswered = self._unanswered
-        self._call, self._unanswered, self._unprocessed = None, {}, 0
-        self._is_scheduled = self._is_spent = self._has_answered = False
+        self._call = None
+        self._unanswered = {}
+        self._unprocessed = 0
+        self._is_scheduled = False
+        self._is_spent = False
+        self._has_answered = False
         self._abandoned.clear()
         self._finish(unanswered, error)
         self._refuse_waiting("the call that was to carry the append has failed")
 
     def _refuse_waiting(self, reason: str) -> None:
-        waiting, self._waiting = self._waiting, deque()
+        waiting = self._waiting
+        self._waiting = deque()
         self._finish(waiting, RetryLater(NotReady(reason), executed=False))
 
     def _finish(self, correlations: Iterable[int], error: Exception) -> None:

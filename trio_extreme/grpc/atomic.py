@@ -25,9 +25,11 @@ from trio_extreme.operations.atomic import (
 from trio_extreme.operations.base import RetryLater, not_master, not_ready, read_endpoint, right_denied
 from trio_extreme.operations.writing import write_timed_out
 
-RECORDS, SESSION = "StreamsService/AppendRecords", "StreamsService/AppendSession"
+RECORDS = "StreamsService/AppendRecords"
+SESSION = "StreamsService/AppendSession"
 
-_SOFT_DELETED, _TOMBSTONED = -5, -6
+_SOFT_DELETED = -5
+_TOMBSTONED = -6
 """The states that a conflict can have instead of an event number."""
 _NO_FIRST_CONFLICT = "Index was outside the bounds of the array"
 """The error of 25.1 when it has refused an append, and looks for the first stream with a wrong version in vain."""
@@ -116,7 +118,8 @@ def _split_by_stream(request: Any, operation: AppendAtomically) -> list[Message]
 
 async def _ask(exchange: Exchange, name: str, *messages: Message) -> Any:
     """Send all messages at once, so that the append counts as sent as a whole."""
-    call, answer = exchange.call(name, *messages, leader=True), b""
+    call = exchange.call(name, *messages, leader=True)
+    answer = b""
     while received := await call.receive():
         answer = received[-1]
     exchange.session.count(received=1)

@@ -84,7 +84,8 @@ class ClientCall:
         #: True once the peer has asked to close this call's connection. A long-lived call should then be replaced.
         self.is_retiring = False
         #: The bytes of all messages that were made, and the bytes that have arrived, also of an unfinished message.
-        self.bytes_sent = self.bytes_received = 0
+        self.bytes_sent = 0
+        self.bytes_received = 0
         #: The answer's headers, and later its trailers too.
         self.headers: dict[str, str] = {}
 
@@ -95,7 +96,8 @@ class ClientCall:
         self.send_window = 0
         #: Made, but not yet written.
         self.unsent = memoryview(b"")
-        self.sent_end = self.received_end = False
+        self.sent_end = False
+        self.received_end = False
         #: True if `notify` has to be called when it gets a stream.
         self.awaits_stream = False
 
@@ -136,7 +138,8 @@ class ClientCall:
 
     def cancel(self) -> None:
         """Give the call up, with what is queued and what was not taken. Harmless after its end."""
-        self.on_receive = self.screen = None
+        self.on_receive = None
+        self.screen = None
         self._messages = []
         if not self.is_done:
             kind = CallCut if self.stream_id else CallNotProcessed
@@ -144,7 +147,8 @@ class ClientCall:
 
     def take_nowait(self) -> list[bytes]:
         """Return the undecoded messages that have arrived, if any, and let the peer send more."""
-        messages, self._messages = self._messages, []
+        messages = self._messages
+        self._messages = []
         if self.stream_id and not self.is_done:
             self.open_window()
         return messages
@@ -172,7 +176,8 @@ class ClientCall:
         """Wait until the call has a stream, or has ended."""
         await trio.lowlevel.checkpoint_if_cancelled()
         while not (self.stream_id or self.is_done):
-            self.awaits_stream, self._arrival = True, trio.Event()
+            self.awaits_stream = True
+            self._arrival = trio.Event()
             await self._arrival.wait()
 
     # --- for the writer
@@ -251,7 +256,8 @@ class ClientCall:
     def finish(self, error: CallError | None) -> None:
         if self.is_done:
             return
-        screen, self.screen = self.screen, None
+        screen = self.screen
+        self.screen = None
         if error is not None and screen is not None and screen(self, error):
             self.carrier.release(self)
             self.carrier = _HELD
@@ -282,8 +288,11 @@ class ClientCall:
         if self.bytes_received > self._allowed:
             return CallCut("the peer sent more than the call's window allows")
         data = b"".join(self._pieces)
-        add, unpack, limit = self._messages.append, PREFIX.unpack_from, self._max_message
-        start, size = 0, len(data)
+        add = self._messages.append
+        unpack = PREFIX.unpack_from
+        limit = self._max_message
+        start = 0
+        size = len(data)
         while (end := start + _PREFIX_SIZE) <= size:
             is_compressed, length = unpack(data, start)
             if is_compressed:

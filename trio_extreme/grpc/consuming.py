@@ -51,7 +51,8 @@ async def consume(exchange: Exchange, operation: Connect) -> None:
     except AccessDenied:
         raise operation.denied() from None
     except CallFailed as failure:
-        stream, group = operation.stream, operation.group
+        stream = operation.stream
+        group = operation.group
         is_full = failure.exception == "maximum-subscribers-reached"
         is_missing = failure.exception == "persistent-subscription-does-not-exist"
         if failure.exception == "access-denied":
@@ -99,7 +100,8 @@ class Consumer:
 
     async def run(self) -> None:
         """Return when the server ends the subscription, or its events must be delivered again."""
-        exchange, stream = self._exchange, self._operation.stream
+        exchange = self._exchange
+        stream = self._operation.stream
         # The engine would begin another attempt after a second. `Joins` sends more by itself, and keeps the first.
         exchange.extend_attempt()
         await exchange.session.watch.confirm()
@@ -128,12 +130,15 @@ class Consumer:
             if isinstance(item, bytes):
                 confirmation = call.method.response.FromString(item).subscription_confirmation
                 self._subscription_id = confirmation.subscription_id.encode()
-        self._call, self._last_acks, self._drain_until = call, 0, inf
+        self._call = call
+        self._last_acks = 0
+        self._drain_until = inf
         return messages
 
     async def _serve(self, first: list[bytes]) -> bool:
         """Pass events on until the call ends or is left. Return whether to go on with another, unnoticed."""
-        call, began = self._call, trio.current_time()
+        call = self._call
+        began = trio.current_time()
         self._exchange.release(call)
         try:
             self._push(first)
@@ -156,7 +161,8 @@ class Consumer:
 
     async def _wait_until(self, deadline: float) -> None:
         """Wait for a change. Ack nothing if the call is idle: Traefik reports a broken one only when more is sent."""
-        self._changed, sent = trio.Event(), self._call.bytes_sent
+        self._changed = trio.Event()
+        sent = self._call.bytes_sent
         idle_at = trio.current_time() + self._exchange.session.settings.heartbeat_interval
         with trio.move_on_at(min(deadline, idle_at)):
             await self._changed.wait()
@@ -191,7 +197,8 @@ class Consumer:
         return data
 
     def _encode(self, settlement: Settlement) -> bytes:
-        (ids, nak), message = settlement, _Request()
+        (ids, nak) = settlement
+        message = _Request()
         content = message.ack if nak is None else message.nack
         content.id = self._subscription_id
         if nak is not None:

@@ -89,7 +89,8 @@ def _restore_view(name: str, data: bytes) -> object:
 
 
 # pickle finds a class by its module, and these have none.
-views.Record.__reduce__ = views.Resolved.__reduce__ = _reduce_view
+views.Record.__reduce__ = _reduce_view
+views.Resolved.__reduce__ = _reduce_view
 
 
 def number_of(resolved: Positioned) -> int:

@@ -136,9 +136,11 @@ class Exchange:
     async def ask(self, name: str, *, leader: bool = False, **fields: Any) -> Any:
         """Return the answer of a call with one message each way. Raises the call's error, and `DecodeError`."""
         method = METHODS[name]
-        message, attempts = method.request(**fields), 1
+        message = method.request(**fields)
+        attempts = 1
         while True:
-            call, answer = self.call(name, message, leader=leader), b""
+            call = self.call(name, message, leader=leader)
+            answer = b""
             try:
                 while messages := await call.receive():
                     answer = messages[-1]

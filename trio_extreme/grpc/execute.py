@@ -47,7 +47,8 @@ async def execute(exchange: Exchange, raw: Raw) -> Message:
     except errors.InvalidArgument as error:
         raise errors.BadRequest(f"{command_name(raw.command)} cannot be sent over gRPC: {error}") from None
     except errors.ServerError as error:
-        name, fields = _RESULTS.get(type(error), ""), reply.DESCRIPTOR.fields_by_name
+        name = _RESULTS.get(type(error), "")
+        fields = reply.DESCRIPTOR.fields_by_name
         if name not in fields["result"].enum_type.values_by_name:
             raise
         details = {
@@ -85,7 +86,8 @@ async def _append(exchange: Exchange, raw: Raw, reply: Any) -> None:
         reply.result = schema.OperationResult.CommitTimeout
         return
     reply.result = schema.OperationResult.Success
-    reply.first_event_number, reply.last_event_number = written.first, written.last
+    reply.first_event_number = written.first
+    reply.last_event_number = written.last
     _set_position(reply, written.position or Position(-1, -1))
 
 
@@ -114,8 +116,10 @@ async def _read_stream(exchange: Exchange, raw: Raw, reply: Any) -> None:
     page = await reading.read_stream_page(exchange, read)
     for event in page.events:
         _copy_event(reply.events.add(), event)
-    reply.result, reply.is_end_of_stream = 0, page.is_end
-    reply.next_event_number, reply.last_event_number = page.next, page.last_number
+    reply.result = 0
+    reply.is_end_of_stream = page.is_end
+    reply.next_event_number = page.next
+    reply.last_event_number = page.last_number
 
 
 async def _read_log(exchange: Exchange, raw: Raw, reply: Any) -> None:
@@ -125,7 +129,8 @@ async def _read_log(exchange: Exchange, raw: Raw, reply: Any) -> None:
     read = ReadAll(start, count, backwards=command_name(raw.command).endswith("BACKWARD"), **_read_options(message))
     if isinstance(message, schema.FilteredReadAllEvents):
         by_stream = message.filter.context == schema.Filter.FilterContext.StreamId
-        make, data = Filter.by_stream if by_stream else Filter.by_type, message.filter.data
+        make = Filter.by_stream if by_stream else Filter.by_type
+        data = message.filter.data
         read.filter = (
             make(regex="".join(data)) if message.filter.type == schema.Filter.FilterType.Regex else make(*data)
         )
@@ -135,13 +140,16 @@ async def _read_log(exchange: Exchange, raw: Raw, reply: Any) -> None:
     if read.filter is not None:
         reply.is_end_of_stream = page.is_end
     # A reply has no flag for "past". The next read understands a prepare position that is one too high.
-    reply.commit_position, reply.prepare_position = page.at.commit, page.at.prepare + page.at.past
-    reply.next_commit_position, reply.next_prepare_position = page.next.commit, page.next.prepare + page.next.past
+    reply.commit_position = page.at.commit
+    reply.prepare_position = page.at.prepare + page.at.past
+    reply.next_commit_position = page.next.commit
+    reply.next_prepare_position = page.next.prepare + page.next.past
 
 
 async def _change_group(exchange: Exchange, raw: Raw, reply: Any) -> None:
     message: Any = raw.message
-    stream, group = message.event_stream_id, message.subscription_group_name
+    stream = message.event_stream_id
+    group = message.subscription_group_name
     change: ChangeGroup = DeleteGroup(stream, group)
     if raw.command == Command.CREATE_PERSISTENT_SUBSCRIPTION:
         change = CreateGroup(stream, group, _settings_of(message), repeatable=False)
@@ -182,7 +190,8 @@ def _read_options(message: Any) -> dict[str, bool]:
 
 
 def _set_position(target: Any, position: Position) -> None:
-    target.commit_position, target.prepare_position = position.commit, position.prepare
+    target.commit_position = position.commit
+    target.prepare_position = position.prepare
 
 
 def _copy_event(target: Any, event: Event) -> None:
@@ -198,7 +207,8 @@ def _copy_record(target: schema.EventRecord, event: RecordedEvent) -> None:
     record = event._record  # noqa: SLF001 - `created` would lose its last digit
     for field in ("event_stream_id", "event_number", "event_id", "event_type", "data_content_type", "data", "metadata"):
         setattr(target, field, getattr(record, field))
-    target.created, target.created_epoch = record.created, int(event.created.timestamp() * 1000)
+    target.created = record.created
+    target.created_epoch = int(event.created.timestamp() * 1000)
 
 
 def _settings_of(message: Any) -> PersistentSettings:

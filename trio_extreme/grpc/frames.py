@@ -20,11 +20,14 @@ GOAWAY_FIELDS = Struct(">II")
 
 # Plain numbers, because the reader compares them for each frame, and enums are slow to look up.
 DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
-END_STREAM = ACK = 0x01
+END_STREAM = 0x01
+ACK = 0x01
 END_HEADERS = 0x04
 PADDED = 0x08
 HAS_PRIORITY = 0x20
-ENABLE_PUSH, MAX_CONCURRENT_STREAMS, INITIAL_WINDOW_SIZE = 2, 3, 4
+ENABLE_PUSH = 2
+MAX_CONCURRENT_STREAMS = 3
+INITIAL_WINDOW_SIZE = 4
 
 MAX_31_BITS = 2**31 - 1
 """The largest stream id, and the largest window."""
@@ -93,7 +96,8 @@ def _literal(text: str) -> bytes:
     data = text.encode()
     if len(data) < _ONE_BYTE:
         return bytes([len(data)]) + data
-    length, rest = [_ONE_BYTE], len(data) - _ONE_BYTE
+    length = [_ONE_BYTE]
+    rest = len(data) - _ONE_BYTE
     while rest > _ONE_BYTE:
         length.append(rest & _ONE_BYTE | 0x80)
         rest >>= 7

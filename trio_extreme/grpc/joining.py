@@ -97,7 +97,8 @@ class Joins:
 
     async def _handle_refusal(self, call: ClientCall) -> None:  # noqa: ASYNC910 - the refusal was waited for
         """Raise the error of a join that has ended, unless another join may still succeed."""
-        error, sent = call.error, self._open.pop(call)
+        error = call.error
+        sent = self._open.pop(call)
         if isinstance(error, CallNotProcessed):
             self._unprocessed += 1
             if not self._exchange.may_call_again(self._unprocessed):
@@ -110,7 +111,8 @@ class Joins:
         is_full = error.exception == "maximum-subscribers-reached"
         if not (is_full or hides_its_cause(error, self._operation.stream, self._operation.group)):
             raise error
-        self._full, self._full_since = error, min(self._full_since, trio.current_time())
+        self._full = error
+        self._full_since = min(self._full_since, trio.current_time())
         if self._open:
             # One of these may have filled the group.
             return
@@ -130,7 +132,8 @@ class Joins:
         if call.is_done or not call.stream_id or call.take_nowait():
             call.cancel()
             return
-        session, ended = self._exchange.session, trio.Event()
+        session = self._exchange.session
+        ended = trio.Event()
         seconds = max(0.0, sent + JOIN_LIFE - trio.current_time())
         session.wind_up(partial(_cancel_when_answered, call, ended), seconds=seconds)
         # If a later join was answered, this one was probably dropped.

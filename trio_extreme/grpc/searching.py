@@ -52,7 +52,8 @@ class SilentSearch:
         self._count_cut()
         waited = self._reminder.waited
         if self._cuts >= MAX_CUTS and waited >= session.settings.operation_timeout:
-            cuts, self._cuts = self._cuts, 0
+            cuts = self._cuts
+            self._cuts = 0
             raise OperationTimedOut(
                 f"the search of $all for {self._filter!r} was cut {cuts} times in {waited:.0f} s without any progress. "
                 f"{_REMEDY}, or use subscribe_all, whose search reports its progress from 23.10 on"

@@ -10,7 +10,8 @@ def line_of(error: JSONDecodeError, start: int = 0) -> int:
 
     The parser notices a stray or missing comma or bracket only at the next token, which is often in the next line.
     """
-    text, end = error.doc, error.pos
+    text = error.doc
+    end = error.pos
     is_noticed_late = error.msg.startswith("Expecting ',' delimiter") or text[end : end + 1] in ("", "{", "}", "]")
     before = text[start:end]
     return 1 + (before.rstrip() if is_noticed_late else before).count("\n")

@@ -26,7 +26,8 @@ class _LargeReads(trio.abc.Stream):
 
     def __init__(self, stream: trio.abc.Stream, size: int) -> None:
         self._stream = stream
-        self._size = self._next_size = size
+        self._size = size
+        self._next_size = size
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
         data = await self._stream.receive_some(max_bytes or self._next_size)
@@ -71,7 +72,8 @@ class _DrainingObject:
         """Return up to `size` bytes. An error that follows some data is raised by the next call."""
         if self._error is not None:
             raise self._error
-        read, incoming = self._wrapped.read, self._incoming
+        read = self._wrapped.read
+        incoming = self._incoming
         # Python allocates the whole size for each call, although a record has no more than this.
         data = read(min(size, _MAX_RECORD))
         parts = [data]

@@ -94,7 +94,8 @@ class AppendAtomically(Operation[AtomicResult]):
     def __init__(self, parts: Sequence[Part], checks: Mapping[str, int]) -> None:
         self.parts = parts
         self.checks = checks
-        self.witness = witness = max(parts, key=lambda part: (part.expected >= 0, part.expected == NO_STREAM))
+        witness = max(parts, key=lambda part: (part.expected >= 0, part.expected == NO_STREAM))
+        self.witness = witness
         self.lookup_stream = witness.stream
         self.is_unconditional = witness.expected < NO_STREAM
         self.resend = rule_for_append(witness.expected, is_empty=False)

@@ -31,7 +31,8 @@ class _Private(NamedTuple):
 def _read_private(task: Task, nurseries: list[Any]) -> _Private:
     """Read Trio's private attributes. Raises if they have changed."""
     innermost = attrgetter("_cancel_status")
-    scopes, status = [], innermost(task)
+    scopes = []
+    status = innermost(task)
     while status is not None:
         scopes.append(status._scope)  # noqa: SLF001 - see the module
         status = status.parent
@@ -61,7 +62,8 @@ class Surroundings:
     """The cancel scopes and nurseries around a task when it took an event. Create it in that task."""
 
     def __init__(self, taker: Taker) -> None:
-        self.task = task = taker.task
+        task = taker.task
+        self.task = task
         self._frame = taker.frame
         self._helpers = taker.children()
         # `nursery.start` moves a task to another nursery, in which it then ends.

@@ -34,7 +34,8 @@ class Errand(Generic[T]):
         """Start `step` without waiting for it, unless the connection has ended. None may be pending."""
         nursery = self._requests.nursery
         if nursery is not None and self._requests.ended is None:
-            self._scope, self._done = trio.CancelScope(), trio.Event()
+            self._scope = trio.CancelScope()
+            self._done = trio.Event()
             nursery.start_soon(self._work, step, self._scope, self._done)
 
     async def run(self, step: Callable[[], Awaitable[T]]) -> T | None:
@@ -49,8 +50,12 @@ class Errand(Generic[T]):
             # The connection has no tasks any more, and the step raises the reason.
             return await step()
         await self._done.wait()
-        value, error = self._value, self._error
-        self._scope = self._done = self._value = self._error = None
+        value = self._value
+        error = self._error
+        self._scope = None
+        self._done = None
+        self._value = None
+        self._error = None
         if error is None:
             return value
         try:

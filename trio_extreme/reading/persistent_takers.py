@@ -35,7 +35,8 @@ class Taker:
     """A task that iterates over a subscription. Create it in that task."""
 
     def __init__(self, outer_nurseries: int) -> None:
-        self.task = task = current_task()
+        task = current_task()
+        self.task = task
         self.frame = frame_of(task)
         #: How many of its nurseries were opened before the subscription's block.
         self.outer_nurseries = outer_nurseries
@@ -110,7 +111,8 @@ def _origins(
     """
     frames = frames_of(error)
     if passed := [by_frame[frame] for frame in frames if frame in by_frame]:
-        taker, child = passed[-1], None
+        taker = passed[-1]
+        child = None
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
             # An error of the nursery's own block starts in a frame that the group has passed through as well.

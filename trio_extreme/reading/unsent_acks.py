@@ -39,7 +39,8 @@ class UnsentAcks:
         return messages
 
     def clear(self) -> None:
-        self.acks, self._naks = [], {}
+        self.acks = []
+        self._naks = {}
 
 
 def _split(ids: Sequence[bytes]) -> Iterator[Sequence[bytes]]:

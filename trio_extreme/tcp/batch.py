@@ -17,7 +17,8 @@ from trio_extreme.wire import schema
 from trio_extreme.wire.commands import PARSE_ERRORS, Command
 from trio_extreme.wire.framing import FrameBatch, encode_head
 
-_WRITE, _WRITTEN = int(Command.WRITE_EVENTS), int(Command.WRITE_EVENTS_COMPLETED)
+_WRITE = int(Command.WRITE_EVENTS)
+_WRITTEN = int(Command.WRITE_EVENTS_COMPLETED)
 
 
 class Frames(Operation[None]):

@@ -38,7 +38,8 @@ _COMMANDS = {
 
 
 def encode_configure(change: ConfigureGroup) -> tuple[int, bytes]:
-    command, settings = _COMMANDS[change.verb], change.settings
+    command = _COMMANDS[change.verb]
+    settings = change.settings
     start = settings.start_from
     assert not isinstance(start, Position)
     # Servers up to 21.10 require each of these fields.
@@ -140,9 +141,11 @@ def _columns(
     records: list[EventRecord] = []
     links: dict[int, EventRecord] = {}
     for message in messages:
-        named = record = message.event
+        named = message.event
+        record = named
         if message.link:
-            links[len(records)] = named = EventRecord.FromString(message.link)
+            named = EventRecord.FromString(message.link)
+            links[len(records)] = named
         records.append(record)
         ids.append(named.event_id)
         numbers.append(named.event_number)

@@ -69,7 +69,8 @@ def read_scavenge(scavenge: Scavenge, payload: bytes) -> ScavengeResult:
         if done.result == _Finished.InProgress:
             return ScavengeResult(ScavengeStatus.IN_PROGRESS)
         if done.result == _Finished.Success:
-            seconds, saved = done.total_time_ms / 1000, done.total_space_saved
+            seconds = done.total_time_ms / 1000
+            saved = done.total_space_saved
             return ScavengeResult(ScavengeStatus.FINISHED, seconds=seconds, space_saved=saved)
     raise unknown_result("a scavenge was answered", done.result)
 

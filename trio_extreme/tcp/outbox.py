@@ -79,13 +79,16 @@ class Outbox:
         now = trio.current_time()
         parts = [self._rest]
         self._rest = b""
-        frames = size = 0
+        frames = 0
+        size = 0
         if self._joined or self._urgent:
             # Acks before urgent frames: an unsubscribe must not overtake them.
             urgent = [frame for make in self._joined for frame in make()] + self._urgent
-            self._joined, self._urgent = [], []
+            self._joined = []
+            self._urgent = []
             parts += urgent
-            frames, size = len(urgent), sum(map(len, urgent))
+            frames = len(urgent)
+            size = sum(map(len, urgent))
         while True:
             # A request that was handed over just when the session ended waits for the next one.
             if request is not None and request.send(now, self._attempt_timeout):

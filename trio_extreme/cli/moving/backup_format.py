@@ -37,7 +37,8 @@ class Sealer:
         self._lines += lines.count(b"\n")
         marked = self._held + lines.replace(b"}\n", b",%s}\n" % _MARK)
         last = marked.rfind(b"\n", 0, -1) + 1
-        ready, self._held = marked[:last], marked[last:]
+        ready = marked[:last]
+        self._held = marked[last:]
         self._digest.update(ready)
         return ready
 

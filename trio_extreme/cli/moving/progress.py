@@ -29,6 +29,7 @@ async def show_progress(copier: Copier, name: str, total: int | None) -> None:
         while True:
             await trio.sleep(_INTERVAL)
             status = copier.status
-            rate, before = (status.events - before) / _INTERVAL, status.events
+            rate = (status.events - before) / _INTERVAL
+            before = status.events
             name = f"{rate:,.0f} events/s, {status.behind or 0:,.0f} s behind"
             show(status.position.commit if status.position else 0, name)

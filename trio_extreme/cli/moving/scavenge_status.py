@@ -25,8 +25,10 @@ from trio_extreme.net.transport import Address, Connect
 from trio_extreme.net.waits import waiting_for
 
 NO_POINT = -1
-_INDEX, _POINTS = "$scavenges", "$scavengePoints"
-_STARTED, _COMPLETED = "$scavengeStarted", "$scavengeCompleted"
+_INDEX = "$scavenges"
+_POINTS = "$scavengePoints"
+_STARTED = "$scavengeStarted"
+_COMPLETED = "$scavengeCompleted"
 _RECENT = 100
 """Reports that are read from the end of a stream. Reports of progress can be written after the one of the end."""
 _VERSION = re.compile(r"([0-9]{1,4})\.([0-9]{1,4})")

@@ -27,9 +27,11 @@ from trio_extreme.net.waits import waiting_for
 PATIENCE = 600.0
 """Seconds for which a node may leave us without an answer, or stay behind its leader."""
 _RUNS = 3
-_ANSWERS_AT_START, _HAS_POINTS = (5, 0), (22, 10)
+_ANSWERS_AT_START = (5, 0)
+_HAS_POINTS = (22, 10)
 """The first versions that do."""
-_FIRST_POLL, _LONGEST_POLL = 0.02, 2.0
+_FIRST_POLL = 0.02
+_LONGEST_POLL = 2.0
 _POLLS_PER_REQUEST = 30
 """Polls after which a node without the page of its running scavenge is asked for another one."""
 _LATE_REPORT = 40.0
@@ -140,7 +142,9 @@ class _Scavenger:
 
         One that is running already does not count, because it may have passed events that were hidden since.
         """
-        node, unanswered, is_told = self._node, 0, False
+        node = self._node
+        unanswered = 0
+        is_told = False
         while True:
             history: dict[str, bool] = {}
             # Up to 4.1, members of $ops may scavenge, but not read this.
@@ -210,7 +214,8 @@ class _Scavenger:
 
     async def _wait_while_running(self, id: str) -> dict[str, Any] | None:
         """Return the report of a scavenge's end, or None as soon as it has ended without one."""
-        pauses, blind_polls = backoff(_FIRST_POLL, _LONGEST_POLL), count(1)
+        pauses = backoff(_FIRST_POLL, _LONGEST_POLL)
+        blind_polls = count(1)
         while (report := await self._reports.end_of(id)) is None:
             current = None if self._pages is None else await self._pages.current()
             if current is None and next(blind_polls) % _POLLS_PER_REQUEST == 0:

@@ -22,27 +22,32 @@ _PATIENCE = 8
 _MOST_SHOWN = 3
 _BETWEEN_REASONS = 10.0
 """Seconds until a line may follow that says something else. The reasons of failed attempts can alternate."""
-_FIRST_REMINDER, _LONGEST_REMINDER = 60.0, 3600.0
+_FIRST_REMINDER = 60.0
+_LONGEST_REMINDER = 3600.0
 """Seconds until the same line is printed again. Each reminder doubles them."""
 
 
 async def report_waits(sources: Sequence[Describe]) -> None:
     """Print what these functions describe, whenever a wait lasts. Runs until it is cancelled."""
     ages: dict[object, int] = {}
-    said, said_at, repeats = "", -inf, 0
+    said = ""
+    said_at = -inf
+    repeats = 0
     while True:
         await trio.sleep(_TICK)
         waits = dict(filter(None, [describe() for describe in sources]))
         ages = {subject: ages.get(subject, -1) + 1 for subject in waits}
         lasting = [text for subject, text in waits.items() if ages[subject] >= _PATIENCE]
         if not lasting:
-            said, said_at = "", -inf
+            said = ""
+            said_at = -inf
             continue
         text = "; and for ".join([*dict.fromkeys(lasting)][:_MOST_SHOWN])
         reminder = next(backoff(_FIRST_REMINDER, _LONGEST_REMINDER, skip=repeats))
         if trio.current_time() >= said_at + (reminder if text == said else _BETWEEN_REASONS):
             repeats = repeats + 1 if text == said else 0
-            said, said_at = text, trio.current_time()
+            said = text
+            said_at = trio.current_time()
             # A closed standard error must not end the command.
             with suppress(OSError):
                 notice(f"waiting for {text}")

@@ -68,7 +68,8 @@ def start_append(core: Core, call: Call, stream: str, expected: int, events: lis
     """Ask the node to append, and return the caller that gets the reply. Raises `CallFailed` if it is too large."""
     limit = core.store.version.max_append
     if sum(len(event.data) for event in events) > limit:
-        text, name = f"Maximum Append Size of {limit} Exceeded.", "maximum-append-size-exceeded"
+        text = f"Maximum Append Size of {limit} Exceeded."
+        name = "maximum-append-size-exceeded"
         raise CallFailed(Status.INVALID_ARGUMENT, text, exception=name, maximum_append_size=str(limit))
     caller = Caller(core, call)
     caller.ask(

@@ -39,7 +39,8 @@ class Http2Request:
         #: The peer's headers.
         self.headers: dict[str, str] = {}
         #: True once the peer has sent everything, and once we have.
-        self.ended = self._sent_end = False
+        self.ended = False
+        self._sent_end = False
         self.error: RequestReset | None = None
         #: Called when the peer has ended the request before its end.
         self.on_error: Callable[[], object] = lambda: None
@@ -74,14 +75,16 @@ class Http2Request:
 
     async def send(self, data: bytes, *, end: bool = False) -> None:
         """Send data, as fast as the peer and the network take it. Raises `RequestReset`."""
-        connection, rest = self._connection, memoryview(data)
+        connection = self._connection
+        rest = memoryview(data)
         self._check()
         try:
             # Proxies take empty frames that end nothing for an attack: Envoy closes the connection at the second.
             while rest or end:
                 room = min(connection.h2.local_flow_control_window(self.id), connection.h2.max_outbound_frame_size)
                 if not rest or room > 0:
-                    piece, rest = rest[:room], rest[room:]
+                    piece = rest[:room]
+                    rest = rest[room:]
                     connection.h2.send_data(self.id, bytes(piece), end_stream=end and not rest)
                     if not rest:
                         break
@@ -162,7 +165,8 @@ class Http2Connection:
         self._unsent = trio.lowlevel.ParkingLot()
         self._sent = trio.lowlevel.ParkingLot()
         # Pings that were sent, and answers to them, which come in order.
-        self._pings = self._pongs = 0
+        self._pings = 0
+        self._pongs = 0
         self._ponged = trio.lowlevel.ParkingLot()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -253,7 +257,8 @@ class Http2Connection:
                 if not self._outbox:
                     await self._unsent.park()
                     continue
-                data, self._outbox = self._outbox, bytearray()
+                data = self._outbox
+                self._outbox = bytearray()
                 await self._stream.send_all(data)
                 self._sent.unpark_all()
             scope.cancel()

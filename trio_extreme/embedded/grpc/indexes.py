@@ -19,7 +19,9 @@ from trio_extreme.embedded.storage.store import Store
 from trio_extreme.grpc.calls import CallFailed, Status
 
 _PREFIX = "$idx-"
-_EVERYTHING, _BY_CATEGORY, _BY_TYPE = "$idx-all", "$idx-ce-", "$idx-et-"
+_EVERYTHING = "$idx-all"
+_BY_CATEGORY = "$idx-ce-"
+_BY_TYPE = "$idx-et-"
 _BATCH = 2000
 """The most entries that a server takes at a time."""
 
@@ -77,7 +79,8 @@ def _read_batch(
 
 
 def _events_from(store: Store, start: LogPosition, *, backward: bool) -> Iterator[Record]:
-    storage, end = store.storage, LogPosition(store.log.end, store.log.end)
+    storage = store.storage
+    end = LogPosition(store.log.end, store.log.end)
     origin = min(start, end)
     if backward:
         # The storage returns events that end before a position, so start from the first event that is not wanted.
@@ -108,6 +111,7 @@ class IndexFollower(LogFollower):
         reached = self._reached
         for page in chain(self._stored, super().new_pages()):
             if page and isinstance(last := page[-1], Record):
-                reached = self._after = position_of(last)
+                reached = position_of(last)
+                self._after = reached
             self._reached = reached
             yield page

@@ -82,7 +82,8 @@ class _Forwarded:
     def __init__(self, request: Http2Request, injector: FaultInjector) -> None:
         self.headers = request.headers
         self.reset = request.reset
-        self.has_arrived = self.has_answered = False
+        self.has_arrived = False
+        self.has_answered = False
         self.on_error: Callable[[], object] = lambda: None
         request.on_error = lambda: self.on_error()  # noqa: PLW0108 - the node sets it later
         self._request = request

@@ -174,8 +174,10 @@ class StandardProjections:
                 try:
                     link = MAKE_LINK[state.name](source, self._store)
                 except CannotLink as error:
-                    state.is_enabled, state.fault = False, str(error)
-                    state.position = state.checkpoint = LogPosition(record.commit, record.position)
+                    state.is_enabled = False
+                    state.fault = str(error)
+                    state.position = LogPosition(record.commit, record.position)
+                    state.checkpoint = state.position
                     yield state.to_event(self._next)
                     continue
                 if link is None:
@@ -215,7 +217,8 @@ class StandardProjections:
     def enable(self, state: ProjectionState) -> None:
         """Let a projection continue at its position."""
         if not state.is_enabled:
-            state.is_enabled, state.fault = True, ""
+            state.is_enabled = True
+            state.fault = ""
             state.written += 1
             state.version = state.written
             self._store_state(state)
@@ -224,7 +227,8 @@ class StandardProjections:
         """Stop a projection. It keeps its position."""
         state.written += 1
         if state.is_enabled:
-            state.position, state.is_enabled = self.position_of(state), False
+            state.position = self.position_of(state)
+            state.is_enabled = False
             state.checkpoint = state.position
             self._store_state(state)
 
@@ -232,7 +236,8 @@ class StandardProjections:
         """Let a projection start again from the beginning. Its old links are hidden when it writes new ones."""
         state.position = LogPosition(0, 0)
         state.written += 1
-        state.version = state.epoch = state.written
+        state.version = state.written
+        state.epoch = state.version
         state.checkpoint = None
         state.processed = 0
         self._store_state(state)
@@ -243,7 +248,8 @@ class StandardProjections:
 
     def figures_of(self, state: ProjectionState) -> dict[str, Any]:
         """Return the status and statistics of a projection."""
-        store, position = self._store, self.position_of(state)
+        store = self._store
+        position = self.position_of(state)
         is_new = not state.is_enabled and state.checkpoint is None
         is_done = not store.storage.forward(position, 1)
         progress = 100.0 if is_done or not store.log.end else round(100 * position.commit / store.log.end, 2)

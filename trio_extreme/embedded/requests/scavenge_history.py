@@ -48,7 +48,8 @@ class ScavengeHistory:
 
     def write(self, report: Report, endpoint: str) -> None:
         """Write a report of the node with this HTTP endpoint."""
-        store, stream = self._store, f"{_INDEX}-{report.id}"
+        store = self._store
+        stream = f"{_INDEX}-{report.id}"
         members = {"scavengeId": report.id, "nodeEndpoint": endpoint, **report.members}
         events = [
             *([self._metadata(_INDEX)] if store.last_number(META + _INDEX) < 0 else []),
@@ -75,7 +76,8 @@ class ScavengeHistory:
 
     def unfinished(self) -> str | None:
         """Return the id of the last scavenge of a single node, if only its start is reported."""
-        link, start = self._last_link(), f"0@{_INDEX}-"
+        link = self._last_link()
+        start = f"0@{_INDEX}-"
         return link.removeprefix(start) if link.startswith(start) else None
 
     def has_succeeded(self) -> bool:

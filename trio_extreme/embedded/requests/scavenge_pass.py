@@ -36,7 +36,8 @@ class Scavenge:
     def __init__(self, store: Store, point: Record | None = None) -> None:
         self._store = store
         self._point = point
-        self._position, self._end = LogPosition(0, 0), store.log.end
+        self._position = LogPosition(0, 0)
+        self._end = store.log.end
         self._hidden: list[Record] = []
         # The first number of each stream after the point, and up to where the log was read for that.
         self._later: dict[str, int] = {}
@@ -47,7 +48,8 @@ class Scavenge:
         """Examine the next page, and return True if it was the last."""
         if not self._note_later_events():
             return False
-        storage, end = self._store.storage, self._end if self._point is None else self._point.commit
+        storage = self._store.storage
+        end = self._end if self._point is None else self._point.commit
         # In the order of the log, because events that were written together are next to each other in the file.
         records = [record for record in storage.forward(self._position, _PAGE, with_data=False) if record.commit < end]
         limits = {stream: self._limits(stream) for stream in {record.stream for record in records}}

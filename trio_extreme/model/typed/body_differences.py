@@ -48,7 +48,8 @@ class Comparison:
     def _compare_fields(self, written: Any, read: Any, shapes: Sequence[Shape]) -> str | None:
         # The declared shape of a generic class also has its arguments.
         shapes = [each for each in members(shapes) if each.cls is type(written)] or [self._shape_of(type(written))]
-        ours, theirs = values_of(written), values_of(read)
+        ours = values_of(written)
+        theirs = values_of(read)
         unread = _unread_fields(written)
         for name, value in ours.items():
             if name not in unread:
@@ -63,7 +64,8 @@ class Comparison:
 
     def _are_equal(self, written: Any, read: Any) -> bool:
         if isinstance(written, datetime) and isinstance(read, datetime) and written.tzinfo and read.tzinfo:
-            written, read = written - _EPOCH, read - _EPOCH
+            written = written - _EPOCH
+            read = read - _EPOCH
         try:
             return bool(written == read)
         except (TypeError, ValueError, RuntimeError):

@@ -221,12 +221,14 @@ class _Builder:
     def _reference(self, name: str, config: Schema) -> Shape:
         if name not in self._references:
             # It is entered before its part is built, which may refer to it.
-            choice = self._references[name] = Choice()
+            choice = Choice()
+            self._references[name] = choice
             choice.parts = [self.build(self._definitions[name], config)]
         return self._references[name]
 
     def _union(self, schema: Schema, config: Schema) -> Shape:
-        choices, tag = schema["choices"], schema.get("discriminator")
+        choices = schema["choices"]
+        tag = schema.get("discriminator")
         if isinstance(choices, list):
             # A choice may come with a label.
             return Choice(parts=[self.build(each[0] if isinstance(each, tuple) else each, config) for each in choices])
@@ -237,7 +239,9 @@ class _Builder:
         return Choice(parts=list(by_tag.values()), tag_keys=keys, by_tag=by_tag)
 
     def _class(self, schema: Schema) -> Shape:
-        cls, config, inner = schema.get("generic_origin") or schema["cls"], schema.get("config", {}), schema["schema"]
+        cls = schema.get("generic_origin") or schema["cls"]
+        config = schema.get("config", {})
+        inner = schema["schema"]
         hooks = {Hook.BEFORE} if schema.get("custom_init") else set()
         if config.get("polymorphic_serialization"):
             hooks.add(Hook.AS_ANY)
@@ -255,7 +259,8 @@ class _Builder:
         if isinstance(declared, list):
             declared = {each["name"]: each for each in declared}
         fields = {name: self._field(name, each, config) for name, each in declared.items()}
-        parts, extra = [each.shape for each in fields.values()], None
+        parts = [each.shape for each in fields.values()]
+        extra = None
         if (schema.get("extra_behavior") or config.get("extra_fields_behavior")) == "allow":
             extra = self.build(schema.get("extras_schema", _ANY), config)
             parts.append(extra)

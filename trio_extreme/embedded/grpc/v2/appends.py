@@ -143,6 +143,7 @@ class _Append:
         """Return a redirect in the form of protocol v2, and other failures unchanged."""
         if failure.exception != "not-leader":
             return failure
-        host, port = failure.trailers["leader-endpoint-host"], int(failure.trailers["leader-endpoint-port"])
+        host = failure.trailers["leader-endpoint-host"]
+        port = int(failure.trailers["leader-endpoint-port"])
         ids = {member.endpoints.http: str(member.instance) for member in self._core.node.members()}
         return errors.not_leader(host, port, ids.get(port))

@@ -68,7 +68,8 @@ def _problems_of_records_request(request: Any) -> _Problems:
         if not check.HasField("stream_state"):
             yield f"Checks[{index}].TypeCase", "Each consistency check must specify a type."
             continue
-        state, field = check.stream_state, f"Checks[{index}].StreamState"
+        state = check.stream_state
+        field = f"Checks[{index}].StreamState"
         streams.append(fold_case(state.stream))
         yield from _problems_of_stream(state, f"{field}.Stream")
         if state.expected_state < NO_STREAM and state.expected_state not in (STREAM_EXISTS, SOFT_DELETED, TOMBSTONED):

@@ -18,7 +18,8 @@ from trio_extreme.embedded.storage.store import OwnEvent, Store
 from trio_extreme.embedded.versions import ServerVersion
 
 REGISTRY = STREAM + "$all"
-CREATED, DELETED = "$ProjectionCreated", "$ProjectionDeleted"
+CREATED = "$ProjectionCreated"
+DELETED = "$ProjectionDeleted"
 CONFIG = {
     "checkpointHandledThreshold": 4000,
     "checkpointUnhandledBytesThreshold": 10_000_000,
@@ -162,7 +163,9 @@ def read_definition(store: Store, name: str) -> Definition | None:
 
 
 def _parse_definition(document: dict[str, Any], number: int) -> Definition:
-    user, query, epoch = document["runAs"], document["query"], document["epoch"]
+    user = document["runAs"]
+    query = document["query"]
+    epoch = document["epoch"]
     if not (isinstance(query, str) and isinstance(epoch, int)):
         raise TypeError("the query must be a string, and the epoch an integer")
     return Definition(

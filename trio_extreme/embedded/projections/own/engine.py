@@ -140,7 +140,8 @@ class Engine:
         return Answer(results, None if failure is None else _explain(failure), notes)
 
     def _stop(self) -> None:
-        process, self._process = self._process, None
+        process = self._process
+        self._process = None
         if process is not None:
             # Leaving the block closes the pipes, and waits for the process.
             with suppress(OSError), process:

@@ -71,7 +71,8 @@ class Progress:
         self.signature = signature
         self._write = write
         #: The tag of the last checkpoint, and that of the last handled event. None if there is none.
-        self.checkpoint = self.tag = self._read_tag()
+        self.checkpoint = self._read_tag()
+        self.tag = self.checkpoint
         self._changed: dict[str, str] = {}
         self._unsaved_events = 0
         self._output: list[OwnEvent] = []
@@ -126,7 +127,8 @@ class Progress:
             hidden = self._store.storage.last_event(stream)
             earlier = hidden and read_signature(hidden)
             return not (earlier and self.signature.continues(earlier)) or self._store.is_soft_deleted(stream)
-        theirs, ours = read_signature(last), self.signature
+        theirs = read_signature(last)
+        ours = self.signature
         # An earlier projection of the same name may have left its streams.
         if not stream.startswith(STREAM):
             if theirs is None:
@@ -179,10 +181,12 @@ class Progress:
                 kind = "$Checkpoint" if partition else self.checkpoint_type
                 self.add(OwnEvent(stream, kind, pair.encode(), metadata, is_json=True), _CHECKPOINT_METADATA)
             self._write(self._output)
-            self.checkpoint, self._unsaved_events = self.tag, 0
+            self.checkpoint = self.tag
+            self._unsaved_events = 0
             self._changed.clear()
         finally:
-            self._output, self._numbers = [], {}
+            self._output = []
+            self._numbers = {}
 
 
 class Engine2Progress(Progress):

@@ -60,7 +60,8 @@ class Projection:
         self._progress = self._load_progress()
 
     def _load_progress(self) -> Progress:
-        store, definition = self._host.store, self.definition
+        store = self._host.store
+        definition = self.definition
         signature = Signature(self._number, definition.epoch, definition.version, store.version.projection_format)
         kind = Engine2Progress if definition.is_engine_2 else Progress
         return kind(store, self.name, signature, None if definition.mode is Mode.TRANSIENT else self._host.write)
@@ -78,22 +79,29 @@ class Projection:
     def start(self, compiled: Plan | Fault) -> None:
         """Continue at the last checkpoint with a compiled query, or stand still there if the projection is disabled."""
         self.release()
-        host, definition = self._host, self.definition
+        host = self._host
+        definition = self.definition
         if isinstance(compiled, Fault):
-            self.plan, self.reason = None, str(compiled)
+            self.plan = None
+            self.reason = str(compiled)
             self.status = Status.FAULTED if self.run is None else Status.BROKEN_BY_UPDATE
             return
-        self.plan, self.run, self._progress = compiled, None, self._load_progress()
+        self._progress = self._load_progress()
+        self.plan = compiled
+        self.run = None
         try:
             self.run = Run(host.store, host.engine, definition, compiled, self._progress)
         except Fault as fault:
-            self.status, self.reason = Status.FAULTED, str(fault)
+            self.status = Status.FAULTED
+            self.reason = str(fault)
         else:
-            self.status, self.reason = Status.RUNNING if definition.is_enabled else Status.STOPPED, ""
+            self.status = Status.RUNNING if definition.is_enabled else Status.STOPPED
+            self.reason = ""
 
     def _restart(self) -> None:
         if self.plan is None:
-            self.status, self.reason = Status.STARTING, ""
+            self.status = Status.STARTING
+            self.reason = ""
         else:
             self.start(self.plan)
 
@@ -112,7 +120,8 @@ class Projection:
 
     def _end(self, status: Status, reason: str = "") -> None:
         if self.is_active:
-            self.status, self.reason = status, reason
+            self.status = status
+            self.reason = reason
             self.release()
 
     def fault(self, reason: str) -> None:
@@ -177,7 +186,8 @@ class Projection:
     def figures(self) -> dict[str, Any]:
         """Return the status, and the statistics that the node keeps."""
         figures = {"status": str(self.status), "stateReason": self.reason, "mode": str(self.definition.mode)}
-        run, progress = self.run, self._progress
+        run = self.run
+        progress = self._progress
         if run is None:
             return figures | {"version": -1, "epoch": -1, "position": "", "progress": 0.0, "lastCheckpoint": None}
         if self.is_faulted and self.definition.is_enabled:

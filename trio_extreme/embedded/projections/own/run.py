@@ -89,7 +89,8 @@ class Run:
 
     async def compute(self) -> Step:
         """Let the engine handle some of the waiting events. Nothing changes until `apply`."""
-        rows, size = [], 0
+        rows = []
+        size = 0
         for one in self._inputs:
             rows.append(self._row(one))
             size += len(one.event.field)
@@ -143,19 +144,22 @@ class Run:
     def _states_of(self, partitions: Sequence[str | None]) -> tuple[list[tuple[str, str]], int]:
         """Return the known states of the first partitions, and how many of the partitions these cover."""
         pairs: dict[str, str | None] = {}
-        count = size = 0
+        count = 0
+        size = 0
         for partition in partitions:
             if partition is not None and partition not in pairs:
                 if size > _MOST_BYTES:
                     break
-                pair = pairs[partition] = self._progress.pair_of(partition)
+                pair = self._progress.pair_of(partition)
+                pairs[partition] = pair
                 size += len(pair or "")
             count += 1
         return [(partition, pair) for partition, pair in pairs.items() if pair is not None], count
 
     def apply(self, step: Step) -> None:
         """Take over the outcomes, one event after another. An event that faults leaves no trace."""
-        progress, source = self._progress, self.source
+        progress = self._progress
+        source = self.source
         known = {ROOT}
         for one, partition, outcome in zip(self._inputs, step.partitions, step.outcomes, strict=False):
             tag = source.tag_after(progress.tag or source.start, one.record)
@@ -186,7 +190,8 @@ class Run:
         self, one: Input, tag: Tag, partition: str, result: str | None, emitted: Sequence[Any], *, is_new: bool
     ) -> None:
         """Add what one event makes the projection write: all of it, or nothing if that raises `Fault`."""
-        progress, name = self._progress, self._name
+        progress = self._progress
+        name = self._name
         results = self._plan.result_stream or stream_of(name, "result")
         own_results = stream_of(name, "result", partition) if partition else results
         untracked = self._check_emitted(emitted)

@@ -57,7 +57,8 @@ class Runner:
     def wake(self) -> None:
         """Look for work soon."""
         if self._projections:
-            self._is_due, self.is_idle = True, False
+            self._is_due = True
+            self.is_idle = False
             self._sleeping.unpark_all()
 
     async def run(self) -> None:

@@ -64,7 +64,8 @@ def serve(folder: str, seconds: float, memory: int, patience: float) -> None:
         argument = sys.stdin.buffer.readline().decode()
         # The engine cannot interrupt all of its own functions. This ends the process even if the node is gone.
         faulthandler.dump_traceback_later(patience, exit=True)
-        error, results = None, "[]\n[]"
+        error = None
+        results = "[]\n[]"
         try:
             if order == "forget":
                 programs.pop(number, None)
