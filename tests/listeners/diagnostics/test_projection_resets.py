@@ -161,7 +161,9 @@ async def test_another_projection_id_is_reported_like_a_reset(conn, node, seen, 
 
 # --- which links are compared
 
-PLAIN = NewEvent("Emitted", metadata=links(99)[0].metadata)
+
+def plain():
+    return NewEvent("Emitted", metadata=links(99)[0].metadata)
 
 
 def reports(caplog):
@@ -206,9 +208,9 @@ async def test_a_rebuild_does_not_report_the_same_change_again(conn, seen, caplo
 
 
 async def test_events_that_are_not_links_are_no_change_and_hide_none(conn, seen, caplog):
-    await conn.append("large", [PLAIN, *links(12)])
+    await conn.append("large", [plain(), *links(12)])
     async with running(listener := listen(conn, seen, "large", resolve_links=False)):
-        await listener.reached(await conn.append("large", PLAIN))
+        await listener.reached(await conn.append("large", plain()))
         await listener.reached(await conn.append("large", links(12)))
         assert reports(caplog) == []
         await listener.reached(await conn.append("large", links(15)))
@@ -220,7 +222,7 @@ async def test_events_that_are_not_links_are_no_change_and_hide_none(conn, seen,
     [
         (links(12), 2, None),
         (links(12), 3, "may have been deleted and created again .* follows a deletion"),
-        ([PLAIN, *links(12)[:2]], 2, "may have been reset .* follows a reset"),
+        ([plain(), *links(12)[:2]], 2, "may have been reset .* follows a reset"),
     ],
 )
 async def test_the_warning_if_the_link_at_the_checkpoint_is_gone(
