@@ -90,7 +90,14 @@ def anchors_of(page):
 
 @pytest.mark.parametrize(
     "page",
-    ["CONTRIBUTING.md", "docs/internals/architecture.md", "docs/reference/versions.md", "docs/reference/benchmarks.md"],
+    [
+        "CONTRIBUTING.md",
+        "docs/internals/architecture.md",
+        "docs/internals/tasks.md",
+        "docs/internals/reliance.md",
+        "docs/reference/versions.md",
+        "docs/reference/benchmarks.md",
+    ],
 )
 def test_named_files_exist(page):
     for name in re.findall(r"`((?:\w+/)+[\w.]*)`", (ROOT / page).read_text("utf-8")):

@@ -1,1 +1,4 @@
-"""Event types and commands, on the public interface of a connection."""
+"""Event types and commands, on the public interface of a connection.
+
+Start with `commands.py`, where `decide` is `decide_with` for a single stream.
+"""
