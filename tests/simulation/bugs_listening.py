@@ -12,7 +12,7 @@ from trio_extreme.listeners.diagnostics.stalls import Waits
 from trio_extreme.listeners.dispatch.concurrency import ConcurrentDelivery
 from trio_extreme.listeners.failures.retry_logging import Outage, Retries
 from trio_extreme.listeners.progress import STORING
-from trio_extreme.listeners.runs.plain_runner import PlainRunner
+from trio_extreme.listeners.runs.main_loop import PlainRunner
 from trio_extreme.model.notices import CaughtUp
 
 
