@@ -6,7 +6,7 @@ import trio
 
 from trio_extreme.checkpoints.drivers.callers import Caller
 from trio_extreme.listeners.diagnostics.stalls import HANDLER
-from trio_extreme.listeners.failures.guarded_handler import GuardedHandler
+from trio_extreme.listeners.failures.retry_skip_park import GuardedHandler
 from trio_extreme.listeners.handlers import STOP
 from trio_extreme.listeners.progress import Progress
 from trio_extreme.model.events import Event
