@@ -8,7 +8,7 @@ from functools import partial
 from types import ModuleType
 from typing import Any
 
-from trio_extreme.checkpoints.scratch import open_scratch, send_remaining
+from trio_extreme.checkpoints.scratch_db import open_scratch, send_remaining
 from trio_extreme.checkpoints.sql.session import SqlTransaction
 from trio_extreme.faces.calls import Call
 from trio_extreme.faces.face import close_home, open_home
