@@ -1,7 +1,9 @@
 """The status that a block publishes, and the overview that is made of the rows of all replicas."""
 
 import json
+from contextlib import asynccontextmanager
 from functools import partial
+from math import inf
 from unittest.mock import AsyncMock
 
 import pytest
@@ -10,7 +12,18 @@ import trio
 from tests.checkpoints.models import SqliteModel
 from tests.listeners.dead_letters.bank import SETUP, Bank
 from tests.support.listening import Seen, listen, run_for
-from trio_extreme import CheckpointError, FanoutListener, NewEvent, Retry, Skip, SqliteCheckpoints, run_listeners
+from trio_extreme import (
+    CheckpointError,
+    FanoutListener,
+    ListenerState,
+    MemoryCheckpoints,
+    NewEvent,
+    Retry,
+    Skip,
+    SqliteCheckpoints,
+    run_listeners,
+)
+from trio_extreme.checkpoints import DatabaseUnavailable
 from trio_extreme.checkpoints.sql.statuses import StatusTable
 from trio_extreme.checkpoints.sql.store import OBSERVER, open_session
 from trio_extreme.checkpoints.threads import run_inline
@@ -140,6 +153,31 @@ async def test_a_paused_listener_is_stalled_by_its_backlog_but_stuck_at_no_event
         await listener.pause()
         assert await stuck_after(running, 5, 65) == [None, None]
         assert running.status["listeners"][0]["is_stalled"]
+
+
+class LosingItsLock(MemoryCheckpoints):
+    """A store that loses the connection of its first listener after a few seconds."""
+
+    def __init__(self):
+        super().__init__()
+        self._lifetimes = iter([2.2])
+
+    @asynccontextmanager
+    async def stand_by(self, name):
+        with trio.move_on_after(next(self._lifetimes, inf)) as connection:
+            async with super().stand_by(name) as try_hold:
+                yield try_hold
+        if connection.cancelled_caught:
+            raise DatabaseUnavailable("it is gone")
+
+
+async def test_a_replica_that_has_lost_its_lock_is_not_stuck_at_the_event_that_it_had_begun(conn):
+    store = LosingItsLock()
+    first, second = (listen(conn, Seen(seconds=lambda _: 100), checkpoints=store, standby=True) for _ in range(2))
+    await conn.append("people", NewEvent("Born"))
+    async with run_listeners(first) as previous, run_listeners(second, grace=0):
+        assert await stuck_after(previous, 10) == [None]
+        assert (first.status.state, second.status.state) == (ListenerState.WAITING, ListenerState.CATCHING_UP)
 
 
 # --- publishing

@@ -23,6 +23,7 @@ from trio_extreme import (
     InvalidArgument,
     MemoryCheckpoints,
     NewEvent,
+    OperationTimedOut,
     PersistentSettings,
     PostgresCheckpoints,
     Retry,
@@ -31,6 +32,7 @@ from trio_extreme import (
     open_connection,
     run_listeners,
 )
+from trio_extreme.checkpoints.threads import run_inline
 
 
 class Mailer:
@@ -422,6 +424,22 @@ async def test_a_listener_whose_store_hangs_at_the_start_gets_no_grace(conn, see
         async with run_listeners(listen(conn, seen, checkpoints=store)):
             pytest.fail("it has started")
     assert trio.current_time() < 3
+
+
+async def test_the_start_timeout_names_the_oldest_wait_of_a_listener(conn, seen, path, monkeypatch):
+    async def hang(_):
+        await trio.sleep_forever()
+
+    store = SqliteCheckpoints(path, run_sync=run_inline)
+    listener = listen(conn, seen, checkpoints=store)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(listener.rebuild, hang)
+        await trio.sleep(1)
+        monkeypatch.setattr(store, "load", hang)
+        with pytest.raises(OperationTimedOut, match=r"'people' waits for rebuild\(\): its function clear"):
+            async with run_listeners(listener, start_timeout=5):
+                pytest.fail("it has started")
+        nursery.cancel_scope.cancel()
 
 
 async def test_a_block_that_does_not_begin_publishes_nothing(conn, seen, tmp_path, monkeypatch):
