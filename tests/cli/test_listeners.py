@@ -19,7 +19,10 @@ from trio_extreme.listeners.service import members, publishing
 
 __all__ = ["dsn", "postgres"]
 
-HERE = f"{socket.gethostname()}:{os.getpid()}"
+
+def here():
+    """Return the name of this process as a replica. A test runner may fork after it has imported this module."""
+    return f"{socket.gethostname()}:{os.getpid()}"
 
 
 class Shop:
@@ -75,7 +78,7 @@ def test_an_operator_finds_discards_and_retries_dead_letters(cli, shop):
         return cli("listeners", *shop.option, *words.split())
 
     with shop.running(balances={"on_error": DeadLetter()}) as running:
-        until_shown(cli, shop, "listener partition state replica dead_letters", [("balances", None, "live", HERE, 0)])
+        until_shown(cli, shop, "listener partition state replica dead_letters", [("balances", None, "live", here(), 0)])
         assert doctor(cli, shop) == (0, [])
         shop.bad = {"bike-1", "bike-2"}
         for stream in "bike-1", "bike-2", "bike-1":
@@ -137,6 +140,17 @@ def test_a_retired_listener_is_removed_after_a_question_and_not_while_it_runs(cl
     assert doctor(cli, shop) == (0, [])
 
 
+def test_a_removal_takes_only_the_rows_of_that_listener_and_others_may_run(cli, shop):
+    kept = ["7", "sales:partition:north"]
+    with shop.running(rentals={}):
+        until_shown(cli, shop, "state", [("live",)])
+        for name in "sales", "sales:partition:1", *kept:
+            shop.model.query(f"INSERT INTO trio_extreme_checkpoints VALUES ('{name}', '0@sales')")  # noqa: S608 - ours
+        assert cli("listeners", *shop.option, "remove", "sales", "--yes").code == 0
+    names = shop.model.query("SELECT name FROM trio_extreme_checkpoints WHERE name != 'rentals' ORDER BY name")
+    assert [name for (name,) in names] == kept
+
+
 @pytest.mark.parametrize("sign", ["lock", "status"])
 def test_either_sign_of_life_prevents_the_removal(cli, shop, sign):
     shop.server.append("bike-1", NewEvent("Returned"))
@@ -168,7 +182,7 @@ def test_the_question_of_remove_names_the_replicas_that_may_only_be_cut_off(cli,
         running.settle()
         until_shown(cli, shop, "state", [("live",)])
         # This status could be stale by the time of the answer.
-        assert f"last status of 1 replica: {HERE}. " in ask("n\n").out
+        assert f"last status of 1 replica: {here()}. " in ask("n\n").out
     add_status("other", 40, "rentals", "live")
     add_status("done", 0, "sales", "stopped")
     assert "replica" not in ask("n\n").out

@@ -99,6 +99,23 @@ async def test_many_handlers_that_hang_do_not_flood_the_log(conn, logged):
     assert logged()[10:] == ["listener 'people' has 20 more such waits"]
 
 
+async def test_ten_handlers_that_hang_are_all_named(conn, logged):
+    await conn.append("people", new_events(10))
+    await run_for(listen(conn, hang, concurrency=10), 65)
+    assert ["for its handler of <" in message for message in logged()] == [True] * 10
+
+
+async def test_a_handler_that_has_emptied_its_batch_is_named(conn, logged):
+    async def handle(batch):
+        batch.clear()
+        await trio.sleep_forever()
+
+    await conn.append("people", new_events(2))
+    await run_for(listen(conn, handle, batch=10), 65)
+    (message,) = logged()
+    assert message.startswith("listener 'people' has waited 60 s for its handler")
+
+
 async def test_a_shared_transaction_that_hangs_is_named(conn, logged, path):
     handlers = Handlers()
     handlers.otherwise(hang)

@@ -14,6 +14,7 @@ from tests.listeners.dead_letters.bank import SETUP, Bank
 from tests.support.listening import Seen, listen, run_for
 from trio_extreme import (
     CheckpointError,
+    DeadLetter,
     FanoutListener,
     ListenerState,
     MemoryCheckpoints,
@@ -69,6 +70,21 @@ async def test_the_replica_that_works_is_shown_and_one_that_waits_never(store):
     assert await overview_of(store, report("waiting"), report("offline"), working) == [
         PartitionView("sales", None, "live", "web:2", 2.0, is_stalled=True, stuck_on=EVENT, last_error="KeyError")
     ]
+
+
+async def test_the_event_at_which_a_waiting_replica_is_stuck_is_shown_unless_the_active_one_is_stuck_too(store):
+    waiting = report("waiting", stuck_on=EVENT, last_error="DatabaseUnavailable")
+    (view,) = await overview_of(store, waiting, report())
+    assert (view.replica, view.is_stalled, view.stuck_on, view.last_error) == (
+        "web:1",
+        True,
+        EVENT,
+        "DatabaseUnavailable",
+    )
+    active = report(stuck_on=EVENT | {"number": 1}, last_error="KeyError")
+    for reports in (waiting, active), (active, waiting):
+        (view,) = await overview_of(store, *reports)
+        assert (view.stuck_on, view.last_error) == (active["stuck_on"], "KeyError")
 
 
 @pytest.mark.parametrize(
@@ -180,6 +196,45 @@ async def test_a_replica_that_has_lost_its_lock_is_not_stuck_at_the_event_that_i
         assert (first.status.state, second.status.state) == (ListenerState.WAITING, ListenerState.CATCHING_UP)
 
 
+async def test_a_waiting_replica_is_stuck_at_the_event_that_lost_its_database_until_another_handles_it(conn):
+    seen = Seen(seconds=lambda _: 10)
+    seen.errors[0] = [DatabaseUnavailable("the statement has timed out")]
+    store = MemoryCheckpoints()
+    first, second = (listen(conn, seen, checkpoints=store, standby=True) for _ in range(2))
+    await conn.append("people", NewEvent("Born"))
+    async with run_listeners(first) as previous, run_listeners(second):
+        assert await stuck_after(previous, 4.5, 5.5) == [None, EVENT]
+        assert first.status.state is ListenerState.WAITING
+        assert await stuck_after(previous, 10) == [None]
+
+
+# --- other problems
+
+
+def problem_of(running):
+    (status,) = running.status["listeners"]
+    return status["is_stalled"], status["stuck_on"], status["problem"]
+
+
+async def test_a_checkpoint_past_the_end_is_a_stall(conn):
+    store = MemoryCheckpoints()
+    await store.store("people", "5@people")
+    await conn.append("people", NewEvent("Born"))
+    async with run_listeners(listen(conn, Seen(), checkpoints=store)) as running:
+        await trio.sleep(1)
+        assert problem_of(running) == (True, None, "skips new events, because its checkpoint is past the server's end")
+
+
+async def test_a_full_dead_letter_queue_is_a_stall(conn, store, monkeypatch):
+    monkeypatch.setattr("trio_extreme.listeners.dead_letters.monitor.MAX_ENTRIES", 1)
+    seen = Seen()
+    seen.errors[0] = [KeyError() for _ in range(100)]
+    async with run_listeners(listener := listen(conn, seen, checkpoints=store, on_error=DeadLetter())) as running:
+        assert problem_of(running) == (False, None, None)
+        await listener.reached(await conn.append("people", NewEvent("Born")))
+        assert problem_of(running) == (True, None, "has a full dead-letter queue")
+
+
 # --- publishing
 
 
@@ -250,6 +305,17 @@ async def test_an_outage_of_the_status_table_ends_with_a_write_and_no_sooner(con
             ]
             write.side_effect = None
             await trio.sleep(15)
+
+
+async def test_the_end_of_the_block_waits_two_seconds_for_the_removal_of_the_status(conn, store, monkeypatch):
+    async def hang(*_):
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(StatusTable, "remove", hang)
+    async with run_listeners(listen(conn, Seen(), checkpoints=store)):
+        await trio.sleep(1)
+        began = trio.current_time()
+    assert trio.current_time() - began == pytest.approx(2, abs=0.1)
 
 
 async def test_a_failure_to_remove_the_status_at_the_end_is_not_logged(conn, store, monkeypatch, caplog):

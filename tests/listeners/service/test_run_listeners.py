@@ -3,6 +3,7 @@
 import json
 import logging
 from collections import Counter
+from math import inf
 from unittest.mock import AsyncMock
 
 import pytest
@@ -138,6 +139,13 @@ async def test_after_the_grace_period_it_cancels_and_counts_the_repeats(conn, ca
     ]
 
 
+async def test_an_infinite_grace_period_lets_any_handler_finish(conn):
+    await conn.append("people", new_events(2))
+    async with run_listeners(listen(conn, mailer := Mailer(lambda _: 30)), grace=inf):
+        await trio.sleep(1)
+    assert mailer.finished == [0]
+
+
 async def test_a_retry_that_other_keys_have_overtaken_is_reported(conn, seen, caplog):
     await conn.append("people", new_events(6))
     seen.errors[0] = [KeyError()] * 100
@@ -243,6 +251,16 @@ async def test_outside_the_block_namesakes_with_other_handlers_are_warned_of(con
         assert "different handlers" not in caplog.text
         async with running(make(usage)):
             assert "two listeners have the name '$all' and the same store, but different handlers" in caplog.text
+
+
+async def test_a_listener_with_the_previous_name_in_another_store_does_not_hide_a_rename(conn, seen, caplog):
+    store = MemoryCheckpoints()
+    await store.store("invoices", "0@people")
+    await conn.append("people", new_events(1))
+    async with run_listeners(
+        listen(conn, seen, name="billing", checkpoints=store), listen(conn, seen, name="invoices")
+    ):
+        assert "the checkpoint 'invoices' for the same events" in caplog.text
 
 
 def handlers_of(handle):
@@ -384,7 +402,9 @@ async def test_a_filtered_fanout_listener_gets_only_new_matching_events_and_has_
 async def test_a_handler_that_cannot_be_cancelled_is_reported(conn, caplog):
     async def handle(event):
         with trio.CancelScope(shield=True):
-            await trio.sleep(10)
+            await trio.sleep(2.9)
+            assert "cannot be cancelled" not in caplog.text
+            await trio.sleep(0.2)
 
     await conn.append("orders", NewEvent("Placed"))
     async with run_listeners(listen(conn, handle, "orders"), grace=1):
