@@ -13,6 +13,7 @@ from trio_extreme import (
     START,
     DeadLetter,
     DropReason,
+    FanoutListener,
     GroupListener,
     Handlers,
     MemoryCheckpoints,
@@ -20,6 +21,7 @@ from trio_extreme import (
     PersistentSettings,
     Retry,
     Skip,
+    SqliteCheckpoints,
     SubscriptionDropped,
     run_listeners,
 )
@@ -143,6 +145,38 @@ async def test_after_a_pause_the_event_is_handled_again(conn, seen):
         listener.resume()
         await listener.reached(1)
     assert seen.checkpoints == [0, 1]
+
+
+async def test_the_stop_of_a_fanout_listener_that_waits_for_another_raises_nothing(conn, service):
+    await conn.append("people", new_events(5))
+    async with run_listeners(service.table, FanoutListener(conn, "people", service.send_mail)):
+        await conn.append("people", new_events(1))
+        await trio.sleep(0.5)
+    assert service.mails == set()
+
+
+async def test_without_a_stop_the_error_ends_a_fanout_listener(conn, seen):
+    seen.errors[0] = [LEFT]
+    with pytest.raises(SubscriptionDropped):  # noqa: PT012 - the block raises it
+        async with run_listeners(FanoutListener(conn, "people", seen)):
+            await conn.append("people", new_events(1))
+            await trio.sleep(2)
+
+
+async def inline(function, *args):
+    await trio.lowlevel.checkpoint()
+    return function(*args)
+
+
+async def test_a_stop_does_not_replace_the_error_of_a_dead_letter(conn, seen, path, caplog):
+    await conn.append("people", new_events(1))
+    seen.errors[0] = [KeyError(), LEFT]
+    listener = listen(conn, seen, checkpoints=SqliteCheckpoints(path, run_sync=inline), on_error=DeadLetter())
+    async with run_listeners(listener):
+        while seen.errors[0]:  # noqa: ASYNC110 - the retry has no event
+            await trio.sleep(0.1)
+    assert "SubscriptionDropped" not in caplog.text
+    assert [entry.error for entry in await listener.dead_letters()] == ["KeyError"]
 
 
 async def stop_while_waiting(shop, caplog, **options):
