@@ -220,6 +220,7 @@ def test_a_hundred_listeners_without_a_status_share_one_wait(path):
 def test_the_list_never_waits(path):
     result = run_during(publishing(path, (0, {"retired": "waiting"})), "listeners", "--sqlite", path)
     assert (result.outcome, "unknown: the listener is stopped" in result.err) == ((0, [], 0), True)
+    assert "dead letters are unknown" not in result.err
 
 
 async def test_the_page_never_waits(path, autojump_clock):

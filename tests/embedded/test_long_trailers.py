@@ -48,10 +48,11 @@ async def test_a_text_loses_only_its_middle(sent, length, is_complete):
     assert trailers["grpc-message"].endswith("xxz on stream mails does not exist.")
 
 
-async def test_a_name_that_no_trailer_can_have_fails_wherever_its_character_is(sent):
+@pytest.mark.parametrize("character", ["ä", "\n"])
+async def test_a_name_that_no_trailer_can_have_fails_wherever_its_character_is(sent, character):
     async with open_over_grpc() as (_, conn):
         with suppress(TrioExtremeError):
-            await conn.delete_persistent("mails", "x" * 1500 + "ä" + "x" * 1500)
+            await conn.delete_persistent("mails", "x" * 1500 + character + "x" * 1500)
     assert "500" in [block.get(":status") for block in sent]
 
 
@@ -63,6 +64,18 @@ async def test_binary_details_stay_complete_unless_no_client_would_take_them(sen
         with pytest.raises(BadRequest, match="does not exist, expected revision 3"):
             await conn.append_atomically([NewAppend("x" * 23_000, [NewEvent("Placed")], expected=3)])
     assert sum(map(len, sent[-1].values())) < 3000
+
+
+async def test_binary_details_may_be_exactly_as_long_as_their_limit(sent, monkeypatch):
+    appends = [NewAppend("orders", [NewEvent("Placed")], expected=3)]
+    async with open_over_grpc() as (_, conn):
+        with pytest.raises(WrongExpectedVersion):
+            await conn.append_atomically(appends)
+        length = len(sent[-1]["grpc-status-details-bin"])
+        for limit, kind in (length, WrongExpectedVersion), (length - 1, BadRequest):
+            monkeypatch.setattr("trio_extreme.embedded.grpc.v2.errors._MAX_DETAILS", limit)
+            with pytest.raises(kind):
+                await conn.append_atomically(appends)
 
 
 async def test_a_long_content_type_is_shortened():

@@ -90,6 +90,8 @@ def fork(url):
         assert sockets
         for _ in range(2):
             in_child(child)
+        # Without a call of its own, this child has nothing to close.
+        in_child(conn.close)
         assert [next(events).number for _ in range(3)] == [1, 2, 3]
         assert (next(group).number, group.statistics().held) == (1, 2)
         assert connected_sockets() == sockets

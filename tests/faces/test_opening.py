@@ -16,6 +16,7 @@ from trio_extreme import (
     ConnectFailed,
     ConnectionClosed,
     InvalidArgument,
+    ListenerState,
     MemoryCheckpoints,
     SqliteCheckpoints,
     aio,
@@ -204,12 +205,14 @@ async def test_the_end_of_the_block_ends_calls_that_would_stay(face, settings):
         return [event async for event in face.each(events)]
 
     async with opened(face, settings) as conn:
-        calls = [
-            await start(face, face.module.Listener(conn, "people", handle, checkpoints=store, **options))
+        listeners = [
+            face.module.Listener(conn, "people", handle, checkpoints=store, **options)
             for options in ({"paused": True}, {"standby": True}, {"name": "live"})
         ]
+        calls = [await start(face, listener) for listener in listeners]
         events = await face.enter(conn.subscribe("people"))
         calls.append(face.start(take(events)))
+    assert {listener.status.state for listener in listeners} == {ListenerState.STOPPED}
     for call in calls:
         with pytest.raises(ConnectionClosed):
             await face.join(call)
@@ -226,6 +229,22 @@ async def test_a_handler_can_close_the_connection(face, settings):
     listener = face.module.Listener(conn, "people", face.function(handle), checkpoints=MemoryCheckpoints())
     with pytest.raises(ConnectionClosed):
         await face.join(await start(face, listener))
+
+
+@in_face
+async def test_a_handler_waits_until_a_connection_of_its_own_is_closed(face, settings):
+    async def handle(event):
+        async with opened(face, settings):
+            counts.append(len(trio_threads()))
+        counts.append(len(trio_threads()))
+        return STOP
+
+    counts = []
+    write(settings, 1)
+    async with opened(face, settings) as conn:
+        listener = face.module.Listener(conn, "people", face.function(handle), checkpoints=MemoryCheckpoints())
+        await face.do(listener.run())
+    assert counts == [2, 1]
 
 
 @in_face
@@ -302,9 +321,10 @@ async def test_a_connection_on_trio_is_refused_by_the_faces(conn):
                 make(getattr(module, name), conn)
 
 
-def test_aio_on_trio_names_the_remedy():
+@pytest.mark.parametrize("method", ["ping", "close"])
+def test_aio_on_trio_names_the_remedy(method):
     with pytest.raises(RuntimeError, match="needs asyncio: use trio_extreme itself"):
-        trio.run(aio.open_connection("tcp://127.0.0.1").ping)
+        trio.run(getattr(aio.open_connection("tcp://127.0.0.1"), method))
 
 
 def test_wrong_settings_are_refused_at_once(face):

@@ -67,6 +67,13 @@ async def test_no_more_events_are_taken_than_the_tasks_need(conn):
         assert len(taken) == 8
 
 
+async def test_below_the_limits_no_warning_blames_one(conn, caplog):
+    await conn.append("people", new_events(100))
+    await run_for(listen(conn, first_takes(inf, inf), concurrency=2), 62)
+    assert "<Event people/0 happened>" in caplog.text
+    assert "reads at most" not in caplog.text
+
+
 @pytest.mark.parametrize("most", [50, pytest.param(10_000, marks=pytest.mark.slow)])
 async def test_at_the_limit_of_events_a_warning_names_the_one_that_holds_it(conn, caplog, monkeypatch, most):
     if most < 10_000:
@@ -307,6 +314,14 @@ async def test_a_slow_event_holds_up_all_others_at_run_ahead_and_is_logged(conn,
         assert "for <Event people/0 happened>, which holds up all other events" in caplog.text
         assert f"reads at most run_ahead={run_ahead} events" in caplog.text
         assert sorted(await seen.wait_for(50)) == list(range(50))
+
+
+async def test_all_calls_may_end_just_as_the_listener_looks_for_long_waits(conn, caplog):
+    # It looks once a second. Trio runs the tasks that wake together in a random order, hence the many events.
+    written = await conn.append("people", new_events(100))
+    async with running(listener := listen(conn, first_takes(1, 1), concurrency=2, run_ahead=2)):
+        await listener.reached(written)
+    assert caplog.text == ""
 
 
 async def test_run_ahead_does_not_count_the_events_that_a_filter_leaves_out(conn, monkeypatch):

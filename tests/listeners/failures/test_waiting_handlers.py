@@ -25,6 +25,7 @@ from trio_extreme import (
     SubscriptionDropped,
     run_listeners,
 )
+from trio_extreme.checkpoints.threads import run_inline
 
 __all__ = ["shop"]
 
@@ -163,15 +164,10 @@ async def test_without_a_stop_the_error_ends_a_fanout_listener(conn, seen):
             await trio.sleep(2)
 
 
-async def inline(function, *args):
-    await trio.lowlevel.checkpoint()
-    return function(*args)
-
-
 async def test_a_stop_does_not_replace_the_error_of_a_dead_letter(conn, seen, path, caplog):
     await conn.append("people", new_events(1))
     seen.errors[0] = [KeyError(), LEFT]
-    listener = listen(conn, seen, checkpoints=SqliteCheckpoints(path, run_sync=inline), on_error=DeadLetter())
+    listener = listen(conn, seen, checkpoints=SqliteCheckpoints(path, run_sync=run_inline), on_error=DeadLetter())
     async with run_listeners(listener):
         while seen.errors[0]:  # noqa: ASYNC110 - the retry has no event
             await trio.sleep(0.1)

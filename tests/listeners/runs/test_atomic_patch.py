@@ -25,6 +25,7 @@ from trio_extreme import (
     StreamMetadata,
     open_connection,
 )
+from trio_extreme.checkpoints.threads import run_inline
 from trio_extreme.embedded import open_node
 
 CHECKPOINTS = "SELECT * FROM trio_extreme_checkpoints"
@@ -141,6 +142,18 @@ async def test_stop_commits_what_the_handler_has_done(conn, make, model):
     await fill(conn, make())
     await make().patch(stop, atomic=True)
     assert model.rows() == [2, 100, 101]
+
+
+async def test_small_deferred_statements_are_sent_together(conn, make, model, path):
+    async def run_sync(function, *args):
+        calls.append(function)
+        return await run_inline(function, *args)
+
+    calls = []
+    await fill(conn, make(batch=100), 100)
+    await listen(conn, model.insert, checkpoints=SqliteCheckpoints(path, run_sync=run_sync)).patch(shift, atomic=True)
+    assert model.rows() == list(range(100, 200))
+    assert len(calls) < 50
 
 
 async def test_deferred_statements_do_not_pile_up(conn, make, model, monkeypatch):
