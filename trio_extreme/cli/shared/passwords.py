@@ -31,8 +31,7 @@ def without_passwords(message: str, words: Iterable[str]) -> str:
 
 def without_given_passwords(message: str) -> str:
     """Mask the passwords among the words of the running command."""
-    context = click.get_current_context(silent=True)
-    return without_passwords(message, (context and context.obj) or ())
+    return without_passwords(message, click.get_current_context().obj)
 
 
 def _replace(message: str, secrets: Iterable[tuple[str, str]]) -> str:

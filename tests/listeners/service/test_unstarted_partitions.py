@@ -3,10 +3,10 @@
 import pytest
 import trio
 
-from tests.listeners.partitioned import Shop
+from tests.listeners.partitions.partitioned import Shop
 from trio_extreme import run_listeners
 from trio_extreme.embedded import open_node
-from trio_extreme.listeners.transactions import TransactionalProgress
+from trio_extreme.listeners.runs.transactions import TransactionalProgress
 
 pytestmark = pytest.mark.postgres
 
