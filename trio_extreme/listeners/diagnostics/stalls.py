@@ -161,4 +161,4 @@ class Waits:
 
 def describe(subject: object) -> str:
     """Return the text for an event, a list of events, or anything else in a message."""
-    return f"{subject[0]} and {len(subject) - 1} more" if isinstance(subject, list) and subject else str(subject)
+    return f"{subject[0]} and {len(subject) - 1} more" if isinstance(subject, list) else str(subject)
