@@ -2,13 +2,14 @@
 
 import json
 from dataclasses import dataclass
+from math import inf
 
 import pytest
 import trio
 
 from tests.behaviours.consuming import read_numbers
 from tests.support.helpers import new_events
-from tests.support.listening import Seen, run_for, running
+from tests.support.listening import Countdown, Seen, run_for, running
 from tests.support.server import unique
 from trio_extreme import (
     ANY,
@@ -148,8 +149,8 @@ async def test_without_a_policy_the_others_finish_and_the_first_error_is_raised_
 @pytest.mark.server
 async def test_stop_leaves_the_event_for_the_next_run(conn, how):
     seen = failing() if how == "policy" else Seen(stop_at=BAD)
-    with trio.fail_after(10):
-        await listen(conn, seen, on_error=Stop()).run()
+    with trio.fail_at(inf) as scope:
+        await listen(conn, seen, on_error=Stop()).run(task_status=Countdown(scope, 10))
     assert await remaining(conn) == list(range(BAD, JOBS))
 
 
@@ -172,10 +173,11 @@ async def test_stop_lets_the_handlers_finish(conn):
 @pytest.mark.server
 async def test_stop_does_not_wait_for_a_retry(conn):
     listener = listen(conn, failing(0), on_error=Retry(backoff=20, then=Skip()))
-    with trio.fail_after(2):
+    with trio.fail_at(inf) as scope:
         async with trio.open_nursery() as nursery:
             await nursery.start(listener.run)
             await trio.sleep(1)
+            scope.deadline = trio.current_time() + 1
             listener.stop()
     assert BAD in await remaining(conn)
 

@@ -48,9 +48,23 @@ async def running(listener):
         nursery.cancel_scope.cancel()
 
 
+class Countdown:
+    """A `task_status` that sets a deadline. Joining a group can take a real server a second, which must not count."""
+
+    def __init__(self, scope, seconds):
+        self._scope = scope
+        self._seconds = seconds
+
+    def started(self, _=None):
+        self._scope.deadline = trio.current_time() + self._seconds
+
+
 async def run_for(listener, seconds=10):
-    with trio.move_on_after(min(seconds, 10) if is_real() else seconds):
-        await listener.run()
+    with trio.move_on_after(min(seconds, 10) if is_real() else seconds) as scope:
+        if is_real():
+            await listener.run(task_status=Countdown(scope, min(seconds, 10)))
+        else:
+            await listener.run()
 
 
 def listen(conn, handle, stream="people", **options):
