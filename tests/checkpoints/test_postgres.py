@@ -423,6 +423,8 @@ def test_a_store_shows_its_database_only():
         "host=localhost port=1 dbname=shop password=x;password=y options=-csearch_path=a,b",
     ):
         assert repr(PostgresCheckpoints(dsn)) == "<PostgresCheckpoints host=localhost port=1 dbname=shop>"
+    assert repr(PostgresCheckpoints("password=x")) == "<PostgresCheckpoints of the PG* variables>"
+    assert repr(PostgresCheckpoints(lambda: "password=x")) == "<PostgresCheckpoints of a function>"
     with pytest.raises(InvalidArgument, match="timeout must be from 1 to 86,400 seconds, not 0"):
         PostgresCheckpoints("", timeout=0)
 
