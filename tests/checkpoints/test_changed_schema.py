@@ -14,6 +14,7 @@ from tests.support.postgres import PASSWORD, query
 from trio_extreme import ALL, STOP, Filter, blocking
 from trio_extreme.checkpoints.sql.postgres import other_schemas, tables
 from trio_extreme.checkpoints.sql.statements import POSTGRES
+from trio_extreme.listeners.service.overview import load_overview
 
 __all__ = ["settings"]
 
@@ -140,6 +141,15 @@ def test_tables_of_other_teams_are_skipped_and_their_code_is_not_run(deploy, dsn
         assert schemas_in(deploy("new", address=f"{dsn}?user=mailer")) == ["z"]
     finally:
         query(dsn, "DROP OWNED BY mailer; DROP ROLE mailer")
+
+
+async def test_an_overview_names_a_schema_that_its_role_may_not_read(dsn):
+    add_checkpoints(dsn, "public", "hidden")
+    query(dsn, f"CREATE ROLE viewer LOGIN PASSWORD '{PASSWORD}'; GRANT SELECT ON trio_extreme_checkpoints TO viewer")
+    try:
+        assert (await load_overview(OWN.store(f"{dsn}?user=viewer"))).other_schemas == ["hidden"]
+    finally:
+        query(dsn, "DROP OWNED BY viewer; DROP ROLE viewer")
 
 
 @pytest.mark.parametrize(

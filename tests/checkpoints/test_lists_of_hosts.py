@@ -159,6 +159,14 @@ def test_asyncpg_keeps_the_programs_own_timeout():
     assert [attempt["timeout"] for attempt in attempts] == [9, 9]
 
 
+def test_asyncpg_tries_no_other_host_after_an_error_that_is_not_the_hosts():
+    def reject(host, **_):
+        raise ValueError(host)
+
+    with pytest.raises(ValueError, match="first"):
+        new_route().connect_asyncpg(reject, {"host": ["first", "second"], "port": 1})
+
+
 def test_the_next_login_of_asyncpg_begins_at_the_host_that_has_accepted():
     def connect(host, **_):
         if host != "b":

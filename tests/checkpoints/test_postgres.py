@@ -416,6 +416,17 @@ def test_a_malformed_dsn_is_refused_and_not_shown(dsn):
     assert "hunter" not in everything_shown(caught.value)
 
 
+async def test_only_the_type_is_shown_of_a_login_error_that_is_not_the_drivers(monkeypatch):
+    def fail(**parameters):
+        raise KeyError(parameters["password"])
+
+    monkeypatch.setattr(psycopg, "connect", fail)
+    address = "host=localhost password=hunter"
+    with pytest.raises(CheckpointError, match="connecting raised KeyError") as caught:
+        await PostgresCheckpoints(address).load("people")
+    assert "hunter" not in everything_shown(caught.value)
+
+
 def test_a_store_shows_its_database_only():
     for dsn in (
         "postgresql://me:a%40b@localhost:1/shop?sslpassword=c@d",
