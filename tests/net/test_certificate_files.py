@@ -176,6 +176,14 @@ async def test_a_certificate_of_the_programs_own_stays_and_lets_the_ca_be_renewe
     await ping(settings, open_signed_by(NEW, clients=own))
 
 
+async def test_the_certificate_of_the_url_is_renewed_once_the_program_has_loaded_it_again(tmp_path, autojump_clock):
+    settings = Settings.from_url(write_secret(tmp_path, OLD), first_attempts=1)
+    OLD.issue_cert("own").configure_cert(settings.tls)
+    settings.tls.load_cert_chain(tmp_path / "tls.crt", tmp_path / "tls.key")
+    write_secret(tmp_path, NEW)
+    await ping(settings, open_signed_by(NEW, clients=NEW))
+
+
 @pytest.fixture
 def loads(monkeypatch):
     """The contexts into which a client certificate is loaded, and those into which a CA is."""
