@@ -41,8 +41,8 @@ async def append(conn, stream, count):
 # --- among keys
 
 
-@pytest.mark.parametrize("requests_all", [False, True])
-async def test_old_keys_that_fail_slowly_do_not_take_every_turn(bank, requests_all):
+@pytest.mark.parametrize("is_requested", [False, True])
+async def test_old_keys_that_fail_slowly_do_not_take_every_turn(bank, is_requested):
     async def handle(event, db):
         if event.stream != A:
             await trio.sleep(20)
@@ -57,10 +57,24 @@ async def test_old_keys_that_fail_slowly_do_not_take_every_turn(bank, requests_a
         with trio.fail_after(3000):
             while len(attempts) < 2:
                 await trio.sleep(60)
-                if requests_all:
-                    await listener.retry_dead_letters()
+                if is_requested:
+                    await listener.retry_dead_letters((await listener.dead_letters())[15:])
     # That is the rest of one round, and all of the next.
     assert attempts[1] - attempts[0] <= 2 * 15 * 25
+
+
+async def test_a_request_after_a_repair_applies_the_entries_in_the_order_of_the_log(bank):
+    await bank.write(range(10), rounds=1)
+    bank.bad = {(f"account-{number}", 0) for number in range(10)}
+    async with running(listener := bank.listener(slowly(bank, 2))):
+        await trio.sleep(45)
+        await listener.pause()
+        bank.bad.clear()
+        await listener.retry_dead_letters()
+        await trio.sleep(3)
+        listener.resume()
+        await bank.until_whole(listener, seconds=60)
+    assert turns(bank) == [f"{number}0" for number in range(10)]
 
 
 async def test_a_key_that_has_failed_does_not_wait_for_a_long_queue_to_drain(bank, conn):

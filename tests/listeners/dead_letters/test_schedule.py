@@ -40,9 +40,7 @@ async def test_it_waits_only_until_the_others_have_had_their_turn():
     [({1: HEADS[1]}, False), ({1: HEADS[1]._replace(requests=1)}, True), ({}, True)],
     ids=["unchanged", "requested", "discarded"],
 )
-async def test_a_change_of_its_head_ends_the_delay_of_a_key_once_but_not_the_round(heads, is_due):
+async def test_a_change_of_its_head_ends_the_delay_of_a_key_once_and_joins_the_round(heads, is_due):
     schedule = after_a_failure_of_the_oldest(10)
     assert [schedule.hasten(heads) for _ in range(2)] == [is_due, False]
-    assert schedule.first().hash == 2
-    schedule.remove(schedule.keys[2])
-    assert (schedule.first() is not None) == is_due
+    assert schedule.first().hash == (1 if is_due else 2)
