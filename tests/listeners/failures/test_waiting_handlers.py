@@ -137,15 +137,16 @@ async def test_without_a_stop_the_error_ends_the_listener(conn, seen):
         await listen(conn, seen).run()
 
 
-async def test_after_a_pause_the_event_is_handled_again(conn, seen):
-    await conn.append("people", new_events(2))
+@pytest.mark.parametrize("options", [{}, {"concurrency": 4}], ids=repr)
+async def test_a_pause_is_no_stop_and_repeats_no_event(conn, seen, options):
+    await conn.append("people", new_events(4))
     seen.errors[0] = [LEFT]
-    async with running(listener := listen(conn, seen, on_error=Skip())):
+    async with running(listener := listen(conn, seen, on_error=Skip(), **options)):
         await trio.sleep(0.5)
         await listener.pause()
         listener.resume()
-        await listener.reached(1)
-    assert seen.checkpoints == [0, 1]
+        await listener.reached(3)
+    assert sorted(seen.checkpoints) == [1, 2, 3]
 
 
 async def test_the_stop_of_a_fanout_listener_that_waits_for_another_raises_nothing(conn, service):
