@@ -520,3 +520,13 @@ async def test_wrong_times_are_rejected(conn, seen, name, value):
     with pytest.raises(InvalidArgument, match=name):
         async with run_listeners(listen(conn, seen), **{name: value}):
             pass
+
+
+async def test_the_private_names_of_a_subclass_do_not_disturb_the_block(conn, seen):
+    class Feed(FanoutListener):
+        _activities = _claim = _among = ()
+
+    async with run_listeners(Feed(conn, "people", seen), listen(conn, Seen())) as service:
+        await conn.append("people", new_events(1))
+        await trio.sleep(2)
+        assert (seen.checkpoints, service.is_ready) == ([0], True)

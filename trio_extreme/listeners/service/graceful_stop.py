@@ -18,15 +18,15 @@ async def stop_gracefully(listener: Supervised, grace: float, scope: trio.Cancel
     """Stop the listener that runs in `scope`, and log what may be repeated. Cancel this call when it has ended."""
     with trio.move_on_after(grace) as waiting:  # noqa: ASYNC912 - before its start, it has nothing to finish
         if has_started:
-            await listener._finish()
-    unfinished = listener._count_unfinished()
+            await listener.finish()
+    unfinished = listener.count_unfinished()
     if waiting.cancelled_caught:
         msg = "listener %r has not finished within %g s, and is cancelled; events that may be repeated: %d"
-        logger.warning(msg, listener._name, grace, unfinished)
+        logger.warning(msg, listener.name, grace, unfinished)
     elif unfinished:
         msg = "listener %r stops at an event that was being retried; events that may be repeated: %d"
-        logger.warning(msg, listener._name, unfinished)
+        logger.warning(msg, listener.name, unfinished)
     scope.cancel()
     await trio.sleep(_CANCEL_TIME)
-    if listener._count_unfinished():
-        logger.warning("listener %r waits for its handler, which cannot be cancelled, to return", listener._name)
+    if listener.count_unfinished():
+        logger.warning("listener %r waits for its handler, which cannot be cancelled, to return", listener.name)

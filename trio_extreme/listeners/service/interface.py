@@ -1,71 +1,97 @@
-"""All that `service/` asks of a listener. The defaults are those of a listener without a checkpoint."""
+"""All that `service/` asks of a listener. Each kind of listener returns one of these from `_for_service`.
+
+It is no base class of the listeners, because its names could collide with those of a program's subclass.
+"""
 
 from __future__ import annotations
 
-from abc import abstractmethod
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass
 from typing import Any
 
 from trio_extreme.checkpoints.sql.store import SqlCheckpoints
-from trio_extreme.client.connection import Connection
+from trio_extreme.listeners.runs.runner import Runner
 from trio_extreme.listeners.status import Activity, ListenerState, ListenerStatus
 from trio_extreme.model.values import Position
 
 
+@dataclass(frozen=True, kw_only=True)
 class Supervised:
-    """The private interface of `Listener`, `GroupListener` and `FanoutListener` for `run_listeners`."""
+    """A listener without a checkpoint, as `run_listeners` sees it."""
 
-    _name: str
-    _conn: Connection
+    name: str
+    #: Begins no further event. It returns when a cancellation would repeat none, unless the listener ends by itself.
+    finish: Callable[[], Awaitable[None]]
+    #: Returns how many events would be repeated after a cancellation.
+    count_unfinished: Callable[[], int]
+    #: Returns the status, without asking for `lag_events` to be counted. Any thread may call it.
+    snapshot: Callable[[], ListenerStatus]
     #: The name and the storage of its checkpoint.
-    _claim: tuple[str, object] | None = None
+    claim: tuple[str, object] | None = None
 
-    # --- running and stopping
-
-    def _among(self, block: Sequence[Supervised], grace: float) -> AbstractContextManager[None]:  # noqa: ARG002
+    def among(self, block: Sequence[Supervised], grace: float) -> AbstractContextManager[None]:  # noqa: ARG002
         """Return a context manager in which it knows the listeners of its block, and the time for a shutdown."""
         return nullcontext()
 
-    @abstractmethod
-    async def _finish(self) -> None:
-        """Begin no further event. Return when it can be cancelled without repeating one, unless it ends by itself."""
-
-    @abstractmethod
-    def _count_unfinished(self) -> int:
-        """Return how many events would be repeated if it were cancelled now."""
-
-    # --- the status
-
-    @abstractmethod
-    def _snapshot(self) -> ListenerStatus:
-        """Return the status, without asking for `lag_events` to be counted. Any thread may call this."""
-
-    def _activities(self) -> tuple[ListenerState, dict[int, Activity]]:
+    def activities(self) -> tuple[ListenerState, dict[int, Activity]]:
         """Return the state, and what each partition of this replica is doing, without measuring the lag."""
-        return self._snapshot().state, {}
+        return self.snapshot().state, {}
 
-    def _describe_wait(self) -> str | None:
+    def describe_wait(self) -> str | None:
         """Return what it has waited for longest, if that is known."""
         return None
 
-    def _find_problem(self) -> str | None:
+    def find_problem(self) -> str | None:
         """Return why it does not apply new events although its state says that it does. Any thread may call this."""
         return None
 
-    def _status_store(self) -> SqlCheckpoints[Any] | None:
+    def status_store(self) -> SqlCheckpoints[Any] | None:
         """Return the store in whose database its status can be published."""
         return None
 
-    # --- `settle`
-
-    def _is_retrying_inherited(self) -> bool:
+    def is_retrying_inherited(self) -> bool:
         """Return whether it is still retrying the dead letters that it has found at its start."""
         return False
 
-    async def _find_end(self) -> int | Position | None:
-        """Return the checkpoint of the last event that it has to handle."""
+    async def find_end(self) -> int | Position | None:
+        """Return the checkpoint of the last event that `settle` has to wait for."""
         return None
 
-    async def _until_handled(self, end: int | Position | None) -> None:
-        """Wait until it has reached a result of `_find_end`."""
+    async def until_handled(self, end: int | Position | None) -> None:
+        """Wait until it has reached a result of `find_end`."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class SupervisedRunner(Supervised):
+    """A listener with a checkpoint."""
+
+    claim: tuple[str, object]
+    runner: Runner
+    reached: Callable[[int | Position | None], Awaitable[None]]
+
+    def among(self, block: Sequence[Supervised], grace: float) -> AbstractContextManager[None]:
+        claims = [each.claim for each in block if each.claim is not None]
+        return self.runner.among([name for name, storage in claims if storage == self.claim[1]], grace)
+
+    def activities(self) -> tuple[ListenerState, dict[int, Activity]]:
+        return self.runner.state, self.runner.activities()
+
+    def describe_wait(self) -> str | None:
+        return self.runner.waits.describe_oldest()
+
+    def find_problem(self) -> str | None:
+        return self.runner.problem
+
+    def status_store(self) -> SqlCheckpoints[Any] | None:
+        store = self.runner.monitor.store
+        return None if store is None or store._shares_connection else store
+
+    def is_retrying_inherited(self) -> bool:
+        return self.runner.is_retrying_inherited
+
+    async def find_end(self) -> int | Position:
+        return await self.runner.source.find_end("settle()")
+
+    async def until_handled(self, end: int | Position | None) -> None:
+        await self.reached(end)
