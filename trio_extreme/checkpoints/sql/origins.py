@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable
+from itertools import takewhile
 from traceback import FrameSummary, StackSummary
 from types import CodeType, FrameType
 from typing import TypeAlias
@@ -24,18 +25,33 @@ _CALLERS_OF_PROGRAM = (_OWN, "trio.", "asyncio.")
 _ATTRIBUTE = "_trio_extreme_origin"
 
 
-def find_origin() -> Origin:
-    """Return the origin of the statement that is being deferred. Only `SqlTransaction.defer` may call this."""
-    frame: FrameType | None = sys._getframe(2)
-    while frame is not None and str(frame.f_globals.get("__name__")).startswith(_OWN):
-        frame = frame.f_back
-    origin: Origin = []
-    while frame is not None and not str(frame.f_globals.get("__name__")).startswith(_CALLERS_OF_PROGRAM):
-        origin.append((frame.f_code, frame.f_lineno))
-        if len(origin) == _MAX_FRAMES:
-            break
-        frame = frame.f_back
-    return origin
+class Origins:
+    """The origins of one transaction. A loop defers thousands of statements, which share a few of them."""
+
+    def __init__(self) -> None:
+        # Finding a line number is slow, and so is hashing code. The origins keep the code alive, so its id is unique.
+        self._by_offsets: dict[tuple[int, ...], Origin] = {}
+
+    def find(self) -> Origin:
+        """Return the origin of the statement that is being deferred. Only `SqlTransaction.defer` may call this."""
+        frame: FrameType | None = sys._getframe(2)
+        while frame is not None and str(frame.f_globals.get("__name__")).startswith(_OWN):
+            frame = frame.f_back
+        frames = []
+        offsets: tuple[int, ...] = ()
+        while frame is not None and len(frames) < _MAX_FRAMES:
+            frames.append(frame)
+            offsets += id(frame.f_code), frame.f_lasti
+            frame = frame.f_back
+        origin = self._by_offsets.get(offsets)
+        if origin is None:
+            origin = [(each.f_code, each.f_lineno) for each in takewhile(_is_of_program, frames)]
+            self._by_offsets[offsets] = origin
+        return origin
+
+
+def _is_of_program(frame: FrameType) -> bool:
+    return not str(frame.f_globals.get("__name__")).startswith(_CALLERS_OF_PROGRAM)
 
 
 def attach_origins(error: Exception, origins: Iterable[Origin]) -> None:
