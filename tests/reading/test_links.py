@@ -173,7 +173,10 @@ async def test_one_late_packet_does_not_make_short_reads_run_one_at_a_time(node,
 
 
 @pytest.mark.parametrize(("rate", "attempt_timeout"), [(1200, 7), (16_000, 0.5)])
-async def test_a_page_that_is_too_small_for_a_measurement_is_not_requested_again(node, conn, rate, attempt_timeout):
+async def test_a_page_that_is_too_small_for_a_measurement_is_not_requested_again(
+    node, conn, monkeypatch, rate, attempt_timeout
+):
+    monkeypatch.setattr("tests.costs.link.PACKET", 1400)
     await fill(conn, "scans", 1, 15_000)
     async with over_link(node, rate, attempt_timeout=attempt_timeout) as (linked, _):
         began = trio.current_time()
