@@ -37,7 +37,7 @@ class Origins:
         frame: FrameType | None = sys._getframe(2)
         while frame is not None and str(frame.f_globals.get("__name__")).startswith(_OWN):
             frame = frame.f_back
-        frames = []
+        frames: list[FrameType] = []
         offsets: tuple[int, ...] = ()
         while frame is not None and len(frames) < _MAX_FRAMES:
             frames.append(frame)
