@@ -128,7 +128,11 @@ def run_plain_loop(framework, events, *, stops):
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 4))])
-@pytest.mark.parametrize("case", all_pairs(), ids=lambda case: "-".join(map(str, case)))
+@pytest.mark.parametrize(
+    "case",
+    [pytest.param(case, marks=[pytest.mark.long] * (index % 2)) for index, case in enumerate(all_pairs())],
+    ids=lambda case: "-".join(map(str, case)),
+)
 def test_the_tables_are_those_of_a_plain_loop(case, seed, settings, path, request):
     def result():
         with engine.connect() as db:

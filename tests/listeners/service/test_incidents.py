@@ -177,6 +177,7 @@ def short_times(monkeypatch):
     monkeypatch.setattr(publishing, "_SAMPLE_INTERVAL", 0.1)
     monkeypatch.setattr(publishing, "INTERVAL", 0.3)
     monkeypatch.setattr(members, "_FAILING_TIME", 0.5)
+    monkeypatch.setattr("trio_extreme.cli.health._BETWEEN_LOOKS", 0.2)
     monkeypatch.setattr(monitor, "_POLL_INTERVAL", 0.2)
     monkeypatch.setattr(monitor, "MAX_ENTRIES", 2)
 
