@@ -66,11 +66,11 @@ class Supervised:
 class SupervisedRunner(Supervised):
     """A listener with a checkpoint."""
 
-    claim: tuple[str, object]
     runner: Runner
     reached: Callable[[int | Position | None], Awaitable[None]]
 
     def among(self, block: Sequence[Supervised], grace: float) -> AbstractContextManager[None]:
+        assert self.claim is not None
         claims = [each.claim for each in block if each.claim is not None]
         return self.runner.among([name for name, storage in claims if storage == self.claim[1]], grace)
 
