@@ -6,7 +6,7 @@ up. With partitions, each partition must have the properties by itself.
 
 | property | meaning |
 | once     | Each event of a key that works is applied exactly once, in the order of its key. |
-| fair     | While a key is due, no other key has more than two retries that fail slowly. |
+| fair     | While a key is due, no other fails slowly more than twice, unless successes have taken as long since. |
 | drains   | Once a retry of a key has succeeded, its queue empties in a time that depends only on what was queued. |
 | share    | While a new event waits, the listener is not idle, and failed retries take only their documented share. |
 | order    | A fixed deploy applies the entries in the order of the log. |
@@ -233,6 +233,8 @@ def _check_fair(play, calls, inherited):
         due = {key: start for key, _ in inherited} if start == play.fixed_at else {}
         failures = Counter()
         passed_by = defaultdict(Counter)
+        successes = [call for call in calls if call.is_retry and not call.has_failed]
+        last_failure = {}
         for call in calls:
             if not start <= call.began < end or len(call.indexes) > 1:
                 continue
@@ -241,8 +243,13 @@ def _check_fair(play, calls, inherited):
             if not call.has_failed:
                 failures[call.key] = 0
                 continue
+            before = last_failure.get(call.key)
+            last_failure[call.key] = call
+            is_earned = (
+                before and _seconds_of(successes, before.ended, call.began) + 0.001 >= before.ended - before.began
+            )
             for key, time in due.items():
-                if call.is_retry and time < call.began < call.ended - ROUND:
+                if call.is_retry and not is_earned and time < call.began < call.ended - ROUND:
                     passed_by[key][call.key] += 1
                     if passed_by[key][call.key] > 2:
                         yield f"fair: {call.key} has failed three times since {key} became due"

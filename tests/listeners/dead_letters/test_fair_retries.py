@@ -53,7 +53,7 @@ async def test_old_keys_that_fail_slowly_do_not_take_every_turn(bank, is_request
 
     attempts = []
     await bank.write([*range(15), "a"], rounds=1)
-    async with running(listener := bank.listener(handle)):
+    async with run_listeners(listener := bank.listener(handle), grace=30):
         with trio.fail_after(3000):
             while len(attempts) < 2:
                 await trio.sleep(60)
