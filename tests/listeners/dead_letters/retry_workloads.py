@@ -109,13 +109,13 @@ class Play:
             async with run_listeners(listener := self._make_listener(), grace=10_000):
                 if workload.incident == "outage":
                     await self._until_applied()
-                    return
-                if workload.incident == "deploy":
+                elif workload.incident == "deploy":
                     await trio.sleep(workload.ends)
                 else:
                     await self._is_written.wait()
                     await listener.reached(await self._conn.head())
-            await self._deploy_fix(await listener.dead_letters())
+            if workload.incident != "outage":
+                await self._deploy_fix(await listener.dead_letters())
 
     def rows(self):
         return [index for (index,) in self._query("SELECT n FROM applied ORDER BY turn")]
@@ -167,7 +167,7 @@ class Play:
         workload = self.workload
         await self._is_written.wait()
         per_event = workload.per_call + workload.per_event + workload.slow_failure
-        with trio.move_on_after(4 * LONGEST_DELAY + 4 * EVENTS * per_event):
+        with trio.move_on_after(4 * LONGEST_DELAY + 4 * EVENTS * per_event):  # noqa: ASYNC912 - it waits if any are left
             while self._applied < len(self.written) - workload.hopeless:  # noqa: ASYNC110 - the clock is a mock
                 await trio.sleep(2)
 

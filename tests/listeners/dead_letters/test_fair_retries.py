@@ -54,7 +54,7 @@ async def test_old_keys_that_fail_slowly_do_not_take_every_turn(bank, is_request
     attempts = []
     await bank.write([*range(15), "a"], rounds=1)
     async with run_listeners(listener := bank.listener(handle), grace=30):
-        with trio.fail_after(3000):
+        with trio.fail_after(3000):  # noqa: ASYNC912 - the loop runs at least once
             while len(attempts) < 2:
                 await trio.sleep(60)
                 if is_requested:
