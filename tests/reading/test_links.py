@@ -142,13 +142,14 @@ class LatePacket(trio.abc.Stream):
         await self._inner.aclose()
 
 
+@pytest.mark.parametrize("late", [500, 17_000])
 @pytest.mark.parametrize("pause", [0, 2])
-async def test_one_late_packet_does_not_make_a_link_slow(node, conn, pause):
+async def test_one_late_packet_does_not_make_a_link_slow(node, conn, pause, late):
     async def connect(host, port):
         return LatePacket(await node.connect(host, port))
 
     await fill(conn, "scans", 2000, 1000)
-    await fill(conn, "account", 1, PACKET + 500)
+    await fill(conn, "account", 1, PACKET + late)
     node.faults.delay(ROUND_TRIP)
     async with open_connection(node.settings, connect=connect) as linked:
         await read(linked, "account")

@@ -19,13 +19,16 @@ from trio_extreme import (
     MemoryCheckpoints,
     Park,
     PersistentSettings,
+    PostgresCheckpoints,
     Retry,
     Skip,
     SqliteCheckpoints,
     SubscriptionDropped,
+    open_connection,
     run_listeners,
 )
 from trio_extreme.checkpoints.threads import run_inline
+from trio_extreme.embedded import open_node
 
 __all__ = ["shop"]
 
@@ -127,6 +130,8 @@ async def test_only_that_error_waits_for_the_stop_and_only_for_a_second(conn, er
     async with run_listeners(listener := listen(conn, handle, on_error=Skip())):
         await has_failed.wait()
         await trio.sleep(stop_after)
+        stopped_at = trio.current_time()
+    assert trio.current_time() - stopped_at < 0.08
     assert listener.status.place == (0 if is_skipped else None)
 
 
@@ -211,3 +216,14 @@ async def test_a_stop_loses_no_event_in_any_api(shop, options, caplog):
 @in_shops(["aio"], ["postgres"])
 async def test_a_stop_loses_no_event_of_a_partition(shop, options, caplog):
     await stop_while_waiting(shop, caplog, partitions=2, **options)
+
+
+@pytest.mark.postgres
+async def test_without_a_stop_a_partition_applies_its_policy(dsn, seen):
+    seen.errors[0] = [LEFT]
+    async with open_node(port=None) as node, open_connection(node.settings, connect=node.connect) as conn:
+        await conn.append("people", new_events(2))
+        listener = listen(conn, seen, checkpoints=PostgresCheckpoints(dsn), partitions=2, on_error=Skip())
+        async with running(listener):
+            await listener.reached(1)
+    assert (seen.checkpoints, listener.status.errors) == ([1], 1)
