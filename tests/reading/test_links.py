@@ -11,6 +11,7 @@ from tests.support.helpers import assert_nothing_left
 from trio_extreme import Filter, NewEvent, OperationTimedOut, Settings, open_connection
 from trio_extreme.embedded import open_node
 from trio_extreme.messages import Command
+from trio_extreme.tcp.link_speed import LinkSpeed
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
@@ -183,6 +184,24 @@ async def test_a_page_that_is_too_small_for_a_measurement_is_not_requested_again
         began = trio.current_time()
         assert await read(linked, "scans") == 1
         assert trio.current_time() - began < 1.2 * 15_000 / rate
+
+
+async def test_the_bytes_of_a_measurement_do_not_also_count_as_its_correction(node, conn, monkeypatch):
+    def note_transfer(link, size, seconds, now):
+        if is_measured := measure(link, size, seconds, now):
+            measured.add(now)
+        return is_measured
+
+    measure = LinkSpeed.note_transfer
+    measured = set()
+    delivered = set()
+    await fill(conn, "scans", 1, 100_000)
+    monkeypatch.setattr(LinkSpeed, "note_transfer", note_transfer)
+    monkeypatch.setattr(LinkSpeed, "note_delivery", lambda link, size, now: delivered.add(now))
+    async with over_link(node, 100_000) as (linked, _):
+        await read(linked, "scans")
+    assert measured
+    assert not measured & delivered
 
 
 async def test_appends_do_not_time_out_behind_short_reads(node, conn):
