@@ -7,7 +7,7 @@ import pytest
 from tests.admin.administering import admin_of
 from tests.grpc.client import open_client
 from tests.support.grpc_nodes import open_over_grpc
-from trio_extreme import BadRequest, GroupNotFound, NewAppend, NewEvent, TrioExtremeError, WrongExpectedVersion
+from trio_extreme import GroupNotFound, NewAppend, NewEvent, OutcomeUnknown, TrioExtremeError, WrongExpectedVersion
 from trio_extreme.embedded import open_node
 from trio_extreme.embedded.grpc.http2 import Http2Request
 
@@ -61,21 +61,9 @@ async def test_binary_details_stay_complete_unless_no_client_would_take_them(sen
         with pytest.raises(WrongExpectedVersion) as caught:
             await conn.append_atomically([NewAppend("x" * 3000, [NewEvent("Placed")], expected=3)])
         assert caught.value.stream == "x" * 3000
-        with pytest.raises(BadRequest, match="does not exist, expected revision 3"):
-            await conn.append_atomically([NewAppend("x" * 23_000, [NewEvent("Placed")], expected=3)])
-    assert sum(map(len, sent[-1].values())) < 3000
-
-
-async def test_binary_details_may_be_exactly_as_long_as_their_limit(sent, monkeypatch):
-    appends = [NewAppend("orders", [NewEvent("Placed")], expected=3)]
-    async with open_over_grpc() as (_, conn):
-        with pytest.raises(WrongExpectedVersion):
-            await conn.append_atomically(appends)
-        length = len(sent[-1]["grpc-status-details-bin"])
-        for limit, kind in (length, WrongExpectedVersion), (length - 1, BadRequest):
-            monkeypatch.setattr("trio_extreme.embedded.grpc.v2.errors._MAX_DETAILS", limit)
-            with pytest.raises(kind):
-                await conn.append_atomically(appends)
+        with pytest.raises(OutcomeUnknown):
+            await conn.append_atomically([NewAppend("x" * 40_000, [NewEvent("Placed")], expected=3)])
+    assert max(len(value) for block in sent for value in block.values()) == 65_536
 
 
 async def test_a_long_content_type_is_shortened():

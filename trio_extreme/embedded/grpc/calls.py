@@ -27,6 +27,9 @@ MAX_MESSAGE = 17 * 1024 * 1024
 _MAX_TEXT = 2000
 """Bytes of a text in a trailer. Encoding a header takes quadratic time, in which the node answers nobody."""
 
+_MAX_BINARY = 65_536
+"""Characters of a binary trailer. The client refuses trailers of this size, so it never reads a shortened value."""
+
 _HEADERS = {":status": "200", "content-type": "application/grpc"}
 _UNZIP: Mapping[str, Callable[[bytes], bytes]] = {"gzip": gzip.decompress, "deflate": zlib.decompress}
 
@@ -104,8 +107,10 @@ class Call:
             trailers = {"grpc-status": "0"}
         else:
             details = quote(shorten(failure.details), safe=" !\"#$&'()*+,-./:;<=>?@[\\]^_`{|}~")
-            # A binary value would become unreadable, so `v2/errors.py` limits it.
-            trailers = {key: text if key.endswith("-bin") else shorten(text) for key, text in failure.trailers.items()}
+            trailers = {
+                key: text[:_MAX_BINARY] if key.endswith("-bin") else shorten(text)
+                for key, text in failure.trailers.items()
+            }
             trailers |= {"grpc-status": str(failure.status), "grpc-message": details}
         if failure is not None and not all(text.isascii() and text.isprintable() for text in failure.trailers.values()):
             # A server's handler fails when it puts such a name of a stream or group into a trailer.

@@ -12,9 +12,6 @@ from trio_extreme.grpc.calls import CallFailed, Status
 from trio_extreme.grpc.messages import error_details, server_errors, stream_errors
 from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS
 
-_MAX_DETAILS = 60_000
-"""Characters of the binary trailer. The client takes 64 KiB of trailers in all."""
-
 _KIB = 1024
 _GONE = {NO_STREAM: "does not exist", SOFT_DELETED: "is deleted", TOMBSTONED: "is tombstoned"}
 
@@ -156,8 +153,4 @@ def _error(status: Status, domain: str, reason: str, text: str, *details: Any) -
     for detail in (error_details.ErrorInfo(reason=reason, domain=domain), *details):
         type_url = f"type.googleapis.com/{detail.DESCRIPTOR.full_name}"
         message.details.add(type_url=type_url, value=detail.SerializeToString())
-    encoded = b64encode(message.SerializeToString()).decode()
-    if len(encoded) > _MAX_DETAILS:
-        # Without details, only this status tells a client that nothing was written.
-        return CallFailed(Status.INVALID_ARGUMENT, text)
-    return CallFailed(status, text, grpc_status_details_bin=encoded)
+    return CallFailed(status, text, grpc_status_details_bin=b64encode(message.SerializeToString()).decode())
