@@ -7,12 +7,22 @@ import pytest
 import trio
 
 from tests.checkpoints.models import SqliteModel
-from tests.listeners.dead_letters.bank import SETUP
+from tests.listeners.dead_letters.bank import ACCOUNTS, SETUP
 from tests.listeners.dead_letters.retry_workloads import SETUP as APPLIED, Play, Workload, violations
 from tests.listeners.dead_letters.test_retrying_dead_letters import A, B, bad_deploy, bank_on, slowly, turns
 from tests.support.database_clock import jumping_between_statements
 from tests.support.listening import run_for, running
-from trio_extreme import NewEvent, PostgresCheckpoints, SqliteCheckpoints, open_connection, run_listeners
+from trio_extreme import (
+    ALL,
+    DeadLetter,
+    Listener,
+    NewEvent,
+    PostgresCheckpoints,
+    Retry,
+    SqliteCheckpoints,
+    open_connection,
+    run_listeners,
+)
 from trio_extreme.checkpoints import DatabaseUnavailable
 from trio_extreme.checkpoints.threads import run_inline
 from trio_extreme.embedded import open_node
@@ -122,8 +132,19 @@ async def test_with_batches_a_busy_stream_leaves_the_queue(bank, conn):
         assert (indexed, await listener.dead_letters()) == (list(range(3000)), [])
 
 
-@pytest.mark.parametrize(("joining", "before"), [(0, 1), (1, 3), (3, 7)])
-async def test_with_batches_each_event_that_joins_a_draining_key_lets_two_retries_go_first(bank, joining, before):
+@pytest.mark.parametrize(
+    ("joining", "options", "before"),
+    [
+        (0, {}, 1),
+        (1, {}, 3),
+        (3, {}, 7),
+        (3, {"drain_busy_keys": False}, 1),
+        (3, {"drain_busy_keys": False, "on_error": Retry(1, then=DeadLetter())}, 1),
+    ],
+)
+async def test_with_batches_each_event_that_joins_a_draining_key_lets_two_retries_go_first(
+    bank, joining, options, before
+):
     async def handle(events, db):
         await bank.book(events, db)
         if events[0].stream == A:
@@ -133,7 +154,7 @@ async def test_with_batches_each_event_that_joins_a_draining_key_lets_two_retrie
 
     bank.bad = {(A, 0)}
     await bank.write("a", rounds=1)
-    async with running(listener := bank.listener(handle, batch=10)):
+    async with running(listener := bank.listener(handle, batch=10, **options)):
         await bank.catch_up(listener)
         # These join a key that is failing, which gets no credit.
         await bank.write("a", rounds=12)
@@ -332,3 +353,36 @@ async def test_each_partition_of_a_random_workload_has_the_properties(mock_clock
             play = Play(Workload(seed), conn, store, lambda sql: other.execute(sql).fetchall(), partitions=3)
             await play.run()
         assert list(violations(play)) == []
+
+
+@pytest.mark.postgres
+@pytest.mark.parametrize("drain_busy_keys", [True, False])
+async def test_drain_busy_keys_decides_whether_the_other_keys_of_a_partition_wait(
+    mock_clock, monkeypatch, dsn, drain_busy_keys
+):
+    async def index(events, db):
+        await trio.sleep(0.1)
+        if tick < 2:
+            raise ConnectionResetError
+        lags.extend(now() - written[event.number] for event in events if event.stream == B)
+
+    tick = 0
+    written = []
+    lags = []
+    options = {"batch": 100, "partitions": 1, "drain_busy_keys": drain_busy_keys, "on_error": DeadLetter()}
+    async with (
+        jumping_between_statements(mock_clock, monkeypatch),
+        open_node(port=None, version="23.10") as node,
+        open_connection(node.settings, connect=node.connect) as conn,
+    ):
+        store = PostgresCheckpoints(dsn, timeout=3600)
+        async with running(Listener(conn, ALL, index, filter=ACCOUNTS, checkpoints=store, **options)):
+            for tick in range(20):
+                await append(conn, A, 10)
+                if tick > 2:
+                    written.append(now())
+                    await append(conn, B, 1)
+                await trio.sleep(0.5)
+            await trio.sleep(30)
+    assert len(lags) == len(written)
+    assert (max(lags) > 2) == drain_busy_keys

@@ -28,6 +28,7 @@ class ListenerOptions:
     #: Appends the links of `Park`.
     append: Append
     batch: int | None
+    drain_busy_keys: bool
     monitor: DeadLetterMonitor
 
     def __post_init__(self) -> None:
