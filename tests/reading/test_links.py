@@ -186,6 +186,19 @@ async def test_a_page_that_is_too_small_for_a_measurement_is_not_requested_again
         assert trio.current_time() - began < 1.2 * 15_000 / rate
 
 
+@pytest.mark.parametrize("rate", [4000, 32_000])
+async def test_a_first_page_below_16_kib_shows_that_a_link_is_slow(node, conn, monkeypatch, rate):
+    monkeypatch.setattr("tests.costs.link.PACKET", 1400)
+    await fill(conn, "scans", 100, 1700)
+    async with over_link(node, rate) as (linked, _), trio.open_nursery() as nursery:
+        nursery.start_soon(read, linked, "scans")
+        for _ in range(20):
+            # The first page has eight events, and the second would have 64.
+            with trio.fail_after(20 * 1700 / rate + 1):
+                await linked.append("orders", NewEvent("Placed"))
+            await trio.sleep(0.2)
+
+
 async def test_the_bytes_of_a_measurement_do_not_also_count_as_its_correction(node, conn, monkeypatch):
     def note_transfer(link, size, seconds, now):
         if is_measured := measure(link, size, seconds, now):

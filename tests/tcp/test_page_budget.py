@@ -66,11 +66,19 @@ class Budget(PageBudget):
 
 
 @pytest.mark.parametrize(("rate", "fewest"), [(inf, 16 * KIB), (100 * KIB, 16 * KIB), (2 * KIB, 2 * KIB)])
-def test_a_measurement_needs_16_kib_or_the_bytes_of_a_second(rate, fewest):
+def test_a_measurement_of_one_wait_needs_16_kib_or_the_bytes_of_a_second(rate, fewest):
     link = LinkSpeed()
     link.rate = rate
     assert (link.note_transfer(fewest - 1, 4, now=4), link.rate) == (False, rate)
     assert (link.note_transfer(1, 0, now=4), link.rate) == (True, fewest / 4)
+
+
+@pytest.mark.parametrize("waits", [(4, 0.0625, 0.0625), (0.0625, 4, 0.0625), (0.0625, 0.0625, 0.0625)])
+def test_fewer_bytes_make_a_measurement_once_they_are_slow_without_their_longest_wait(waits):
+    link = LinkSpeed()
+    link.note_transfer(1024 * KIB, 8, now=8)
+    assert [link.note_transfer(100, seconds, now=9) for seconds in waits] == [False, False, True]
+    assert link.rate == 300 / sum(waits)
 
 
 async def test_no_page_overtakes_one_that_waits():
