@@ -182,9 +182,16 @@ def short_times(monkeypatch):
     monkeypatch.setattr(monitor, "MAX_ENTRIES", 2)
 
 
+def combinations():
+    """Yield each incident in each arrangement. `.ci/run` has time for one arrangement of each, so they take turns."""
+    for turn, begin in enumerate(INCIDENTS):
+        for index, arrangement in enumerate(ARRANGEMENTS):
+            marks = [] if index == turn % len(ARRANGEMENTS) else [pytest.mark.long]
+            yield pytest.param(begin, arrangement, marks=marks)
+
+
 @pytest.mark.usefixtures("short_times")
-@pytest.mark.parametrize("arrangement", ARRANGEMENTS)
-@pytest.mark.parametrize("begin", INCIDENTS)
+@pytest.mark.parametrize(("begin", "arrangement"), list(combinations()))
 async def test_doctor_fails_exactly_while_events_are_not_applied(postgres, dsn, monkeypatch, begin, arrangement):
     if begin is hanging_handler:
         monkeypatch.setattr(members, "PATIENCE", 1)
