@@ -23,7 +23,18 @@ EAGER = PersistentSettings(resolve_link_tos=True, start_from=START, checkpoint_m
 COUNTING = "fromAll().when({\n$init: () => ({}), $any: (s, e) => { s[e.eventType] = (s[e.eventType] || 0) + 1; }})"
 EMITTING = "fromCategory('order').when({Placed: (s, e) => { emit('invoices', 'Invoice', {}); }})"
 LINKING = "fromCategory('order').when({Placed: (s, e) => { linkTo('placed', e); }})"
-both_ways = pytest.mark.parametrize("way", ["copy", "restore"])
+WAYS = ["copy", "restore"]
+both_ways = pytest.mark.parametrize("way", WAYS)
+
+
+def in_turns(name, values):
+    """Test each value in both ways. One of them is `long`, because each step starts a process."""
+    cases = [
+        pytest.param(value, way, marks=[pytest.mark.long] * ((row + column) % 2))
+        for row, value in enumerate(values)
+        for column, way in enumerate(WAYS)
+    ]
+    return pytest.mark.parametrize((name, "way"), cases)
 
 
 def url_of(server, *, grpc=True, login="admin:changeit"):
@@ -115,8 +126,7 @@ def placed(numbers):
 
 
 @pytest.mark.slow
-@both_ways
-@pytest.mark.parametrize("stream", ["$ce-order", "placed", "stopped on the source"])
+@in_turns("stream", ["$ce-order", "placed", "stopped on the source"])
 def test_the_steps_end_with_the_whole_group(old, new, move, stream):
     is_stopped = " " in stream
     stream = "$ce-order" if is_stopped else stream
@@ -180,8 +190,7 @@ def test_no_projection_counts_placeholders(old, new, move):
 
 
 @pytest.mark.slow
-@both_ways
-@pytest.mark.parametrize("grpc", [True, False], ids=["grpc", "tcp"])
+@in_turns("grpc", [True, False])
 def test_projections_keep_their_options(old, new, move, grpc):
     options = {
         "it's tracked": {"emit": True, "track_emitted_streams": True},
