@@ -96,7 +96,7 @@ def idleness_counts_as_waiting():
 
     def init_with_a_wait(self, who):
         init(self, who)
-        self.open["idle"] = "new events", None
+        self.begin("new events")
 
     return patch.object(Waits, "__init__", init_with_a_wait)
 
