@@ -2,12 +2,14 @@
 
 import sys
 import tomllib
+from unittest import mock
 
 import pytest
 
 from benchmarks import library
 from benchmarks.peer import SHORT
 from tests.benchmarks.counting import BUDGETS, PATHS, budget, calls_for, cost_of, peak_memory
+from tests.support.memory import call_in_new_process
 
 pytestmark = pytest.mark.slow
 
@@ -61,10 +63,15 @@ def test_an_event_costs_no_more_with_many_subscriptions():
     assert among == pytest.approx(first, rel=0.02)
 
 
+def growth_of(name):
+    """Return how much more memory 6,000 events take than 2,000."""
+    run = getattr(library, name)
+    # Acked events are remembered for a while, up to four times as many.
+    with mock.patch.object(library, "IN_FLIGHT", 50):
+        return peak_memory(run, 6000) - peak_memory(run, 2000)
+
+
 @pytest.mark.parametrize("run", LASTING, ids=lambda run: run.__name__)
 @pytest.mark.long
-def test_memory_does_not_grow(run, monkeypatch):
-    # Acked events are remembered for a while, up to four times as many.
-    monkeypatch.setattr(library, "IN_FLIGHT", 50)
-    growth = peak_memory(run, 6000) - peak_memory(run, 2000)
-    assert growth < 4000 * A_REFERENCE
+def test_memory_does_not_grow(run):
+    assert call_in_new_process(growth_of, run.__name__) < 4000 * A_REFERENCE

@@ -6,13 +6,16 @@ import subprocess
 import sys
 import tracemalloc
 from hashlib import sha256
+from pathlib import Path
 from random import Random
+from unittest import mock
 from uuid import UUID
 
 import pytest
 
 from tests.cli.shell import InThread, numbered, run
 from tests.copying.helpers import shown
+from tests.support.memory import call_in_new_process
 from tests.support.systems import needs_resource, require
 from trio_extreme import Acl, Connection, NewEvent, Position
 from trio_extreme.cli.moving.backup_format import Sealer
@@ -282,10 +285,11 @@ def test_a_backup_that_is_cut_at_any_byte_is_not_whole():
 # --- memory and disk
 
 
-@pytest.mark.slow
-def test_verifying_ten_times_the_lines_takes_no_more_memory(tmp_path, monkeypatch):
+def peaks_of_verifying(folder, *counts):
+    """Return the peak memory for a backup of each number of lines."""
+
     def peak(count):
-        file = tmp_path / "backup.jsonl"
+        file = Path(folder, "backup.jsonl")
         file.write_bytes(sealed(count))
         tracemalloc.start()
         try:
@@ -295,11 +299,17 @@ def test_verifying_ten_times_the_lines_takes_no_more_memory(tmp_path, monkeypatc
             tracemalloc.stop()
 
     # So that the short backup fills the buffers too.
-    monkeypatch.setattr("trio_extreme.cli.shared.input.CHUNK", 16 * 1024)
-    # The first run imports the command.
-    peak(1)
+    with mock.patch("trio_extreme.cli.shared.input.CHUNK", 16 * 1024):
+        # The first run imports the command.
+        peak(1)
+        return [peak(count) for count in counts]
+
+
+@pytest.mark.slow
+def test_verifying_ten_times_the_lines_takes_no_more_memory(tmp_path):
+    many, few = call_in_new_process(peaks_of_verifying, str(tmp_path), 10_000, 1000)
     # Less than four bytes for each further line.
-    assert peak(10_000) < peak(1000) + 32_000
+    assert many < few + 32_000
 
 
 def run_limited(resource, most, *arguments, stdin):

@@ -9,6 +9,7 @@ from uuid import UUID
 import pytest
 from hypothesis import given, strategies as st
 
+from tests.support.memory import call_in_new_process
 from trio_extreme.errors import FrameTooLarge, ProtocolError
 from trio_extreme.model.values import MAX_NAME_SIZE, MAX_TOKEN_SIZE, Credentials
 from trio_extreme.wire.framing import (
@@ -233,10 +234,8 @@ def test_an_error_of_on_oversize_propagates():
 # Memory use.
 
 
-@pytest.mark.parametrize("size", [1, 4096])
-def test_small_chunks_cost_about_their_bytes(size):
-    """A list of single bytes would be fifty times the frame."""
-    payload_size = 20_000 if size == 1 else 4_000_000
+def peak_of_feeding(payload_size, size):
+    """Return the peak memory while all of a frame but its last chunk arrives."""
     data = encode_frame(0xB3, ID.bytes_le, bytes(payload_size))
     buffer = FrameBuffer()
     tracemalloc.start()
@@ -247,7 +246,14 @@ def test_small_chunks_cost_about_their_bytes(size):
     finally:
         tracemalloc.stop()
     assert buffer.buffered > payload_size - size
-    assert peak < payload_size * 5 / 4
+    return peak
+
+
+@pytest.mark.parametrize("size", [1, 4096])
+def test_small_chunks_cost_about_their_bytes(size):
+    """A list of single bytes would be fifty times the frame."""
+    payload_size = 20_000 if size == 1 else 4_000_000
+    assert call_in_new_process(peak_of_feeding, payload_size, size) < payload_size * 5 / 4
 
 
 # Credentials.
