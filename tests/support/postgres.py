@@ -66,10 +66,15 @@ class Postgres:
     def clear(self) -> None:
         """End all sessions and drop all tables. A new database would be hundreds of files to write and remove."""
         others = "FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
-        query(self.dsn, f"SELECT pg_terminate_backend(pid, 10000) {others}")
         schemas = "SELECT nspname FROM pg_namespace WHERE nspname !~ '^(pg_|information_schema)'"
-        drops = [f"DROP SCHEMA {name} CASCADE;" for (name,) in query(self.dsn, schemas)]
-        query(self.dsn, "".join(drops) + "CREATE SCHEMA public; GRANT USAGE ON SCHEMA public TO PUBLIC")
+        deadline = time.monotonic() + TIMEOUT
+        with psycopg.connect(self.dsn, autocommit=True) as connection:
+            # With its own timeout, the function would wait a tenth of a second for each session in turn.
+            while left := connection.execute(f"SELECT pid, query, pg_terminate_backend(pid) {others}").fetchall():
+                assert time.monotonic() < deadline, f"these sessions do not end: {left}"
+                time.sleep(0.005)
+            drops = [f"DROP SCHEMA {name} CASCADE;" for (name,) in connection.execute(schemas)]
+            connection.execute("".join(drops) + "CREATE SCHEMA public; GRANT USAGE ON SCHEMA public TO PUBLIC")
 
     def start(self, *, fsync=False):
         """Start the server unless it runs, and wait until it answers. Only a power cut would need `fsync`."""
@@ -84,10 +89,10 @@ class Postgres:
                 with (self._folder / "log").open("a") as log:
                     self._process = subprocess.Popen(command, cwd=self._folder, stdout=log, stderr=log, **AS_USER)
                 tie_to_this_process(self._process)
-            time.sleep(0.05)
             if answers(self.dsn):
                 return
             assert time.monotonic() < deadline, (self._folder / "log").read_text()[-2000:]
+            time.sleep(0.05)
 
     def stop(self):
         """Shut down as for an upgrade: all sessions are ended."""
