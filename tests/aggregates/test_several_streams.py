@@ -382,6 +382,7 @@ async def count_calls_of_waiters(accounts, count, *, is_nested):
     return calls / count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_nested", [False, True])
 async def test_queueing_and_cancelling_cost_the_same_however_many_wait(accounts, is_nested):
     few, many = [await count_calls_of_waiters(accounts, count, is_nested=is_nested) for count in (200, 3000)]

@@ -288,6 +288,7 @@ async def test_a_blocked_event_loop_keeps_the_session(autojump_clock):
 # --- subscriptions
 
 
+@pytest.mark.slow
 async def test_every_kind_of_subscription_resumes(conn, node):
     async with (
         conn.subscribe("people") as events,

@@ -126,6 +126,7 @@ async def test_pushed_events_arrive_if_the_stream_is_deleted_and_recreated_again
             assert await take(events, 3) == [2, 3, 4]
 
 
+@pytest.mark.slow
 async def test_subscriptions_that_wait_for_a_recreation_do_not_delay_others(node, conn):
     async def follow():
         async with limited.subscribe(STREAM, after=0 if node.settings.grpc else None) as events:
@@ -143,6 +144,7 @@ async def test_subscriptions_that_wait_for_a_recreation_do_not_delay_others(node
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_a_hundred_subscriptions_that_resume_at_that_moment_lose_nothing(node, conn):
     async def follow():
         async with conn.subscribe(STREAM, after=0) as events:

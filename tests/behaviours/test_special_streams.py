@@ -126,6 +126,7 @@ async def test_a_truncation_between_pages_skips_ahead(conn):
         assert len(numbers) < 10
 
 
+@pytest.mark.slow
 async def test_max_count_one_does_not_stall_a_subscription(node):
     """Its consumer is slow. Events that were truncated before it read them are not a gap."""
     async with connected(node, buffer_events=3) as conn, trio.open_nursery() as nursery:

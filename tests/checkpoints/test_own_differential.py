@@ -89,6 +89,7 @@ def take_tables(shop):
     return tables
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 8))])
 @pytest.mark.parametrize("batch", [None, 7, 500])
 @in_shops()

@@ -361,6 +361,7 @@ async def test_a_hidden_commit_is_noticed(shop):
     assert shop.model.rows() == []
 
 
+@pytest.mark.slow
 @in_shops(FACES)
 async def test_the_tasks_or_threads_of_a_handler_take_turns(shop):
     async def count(db, first):

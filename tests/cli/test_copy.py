@@ -84,6 +84,7 @@ def test_a_lost_connection_is_reported_once(servers, server):
         assert command.interrupt().err.count("connecting again in") == 1
 
 
+@pytest.mark.slow
 def test_a_refusal_names_its_remedy(cli, copy, server, servers):
     copy("--cut-over")
     server.append("people", NewEvent("born"))
@@ -103,6 +104,7 @@ def test_a_checkpoint_of_the_log_is_translated(cli, admin, copy, server, servers
     cli("translate", "nowhere", servers[1], "1@s").assert_fails(2, "neither a URL nor a file")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("server_options", [{"version": "23.10", "projections": True}])
 @pytest.mark.parametrize("lists_users", [True, False], ids=["secure", "insecure"])
 def test_what_is_off_or_disabled_is_listed(admin, server, servers, monkeypatch, lists_users):

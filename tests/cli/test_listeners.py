@@ -73,6 +73,7 @@ def until_shown(cli, shop, keys, wanted):
     wait_until(lambda: cli("listeners", *shop.option).values(*keys.split()) == wanted)
 
 
+@pytest.mark.slow
 def test_an_operator_finds_discards_and_retries_dead_letters(cli, shop):
     def act(words):
         return cli("listeners", *shop.option, *words.split())
@@ -109,6 +110,7 @@ def test_an_operator_finds_discards_and_retries_dead_letters(cli, shop):
         assert "card" not in str(shop.model.query("SELECT * FROM trio_extreme_replicas"))
 
 
+@pytest.mark.slow
 def test_retry_says_that_gone_entries_need_a_rebuild(cli, shop):
     shop.bad = {"bike-1"}
     with shop.running(balances={"on_error": DeadLetter()}) as running:
@@ -119,6 +121,7 @@ def test_retry_says_that_gone_entries_need_a_rebuild(cli, shop):
     assert "such as bike-1/0. If the server has" in cli("listeners", *shop.option, "retry", "balances").err
 
 
+@pytest.mark.slow
 def test_a_retired_listener_is_removed_after_a_question_and_not_while_it_runs(cli, shop):
     def act(words):
         return cli("listeners", *shop.option, *words.split())
@@ -140,6 +143,7 @@ def test_a_retired_listener_is_removed_after_a_question_and_not_while_it_runs(cl
     assert doctor(cli, shop) == (0, [])
 
 
+@pytest.mark.slow
 def test_a_removal_takes_only_the_rows_of_that_listener_and_others_may_run(cli, shop):
     kept = ["7", "sales:partition:north"]
     with shop.running(rentals={}):
@@ -242,6 +246,7 @@ def test_translate_shows_no_part_of_a_long_password(admin, server, start_server)
     assert "cr3t" not in result.err
 
 
+@pytest.mark.slow
 def test_a_stuck_listener_names_its_event_and_a_waiting_replica_does_not_hide_it(cli, shop):
     options = {"on_error": Retry(10_000, max_backoff=0.1)}
     with shop.running(rentals=options), shop.running(rentals=options):

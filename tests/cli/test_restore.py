@@ -54,6 +54,7 @@ def fill(server):
     server.delete("hard", hard=True)
 
 
+@pytest.mark.slow
 def test_a_restore_keeps_numbers_order_and_deletions(admin, server, other, grpc):
     fill(server)
     backup = admin("export $all").out

@@ -129,6 +129,7 @@ def test_a_slow_reader_is_warned_and_loses_nothing(server):
 # --- lost connections and signals
 
 
+@pytest.mark.slow
 def test_watching_survives_a_restart_of_the_server(server):
     with watching("people --count 3 --format %d") as command:
         server.append("people", *numbered(1))

@@ -175,6 +175,7 @@ async def test_it_finds_the_leader(version, autojump_clock):
             assert await stored(conn) == list(range(50))
 
 
+@pytest.mark.slow
 async def test_cancelling_leaves_nothing(conn):
     with trio.move_on_after(2.7 * ROUND_TRIP) as scope:
         await conn.append_many(interleaved(2000))

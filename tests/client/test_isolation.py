@@ -100,6 +100,7 @@ async def test_an_idle_connection_moves_and_reports_it(grpc):
         assert change == Redirected((leader.host, leader.http_port if grpc else leader.port))
 
 
+@pytest.mark.slow
 @both_protocols
 @pytest.mark.parametrize("mode", ["write", "read"])
 @pytest.mark.parametrize("after", [0, 5.5])
@@ -117,6 +118,7 @@ async def test_appends_under_way_are_written_once_within_the_default_timeout(grp
         assert [store.last_number(name) for name in ["exact", *[f"any-{n}" for n in range(20)]]] == [1] + [0] * 20
 
 
+@pytest.mark.slow
 @both_protocols
 async def test_a_hundred_connections_move(grpc):
     async def move(mode, task_status):

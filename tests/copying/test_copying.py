@@ -232,6 +232,7 @@ async def test_a_stream_that_only_the_target_has_deleted_stops_the_copy(servers)
     assert [one.text for one in await servers.differences()] == ["it is hard-deleted on the target only"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", ["23.10"])
 async def test_an_event_that_the_target_cannot_take_stops_the_copy_or_is_left_out(servers):
     """Over gRPC, servers before 25.1 take 1 MiB at a time."""

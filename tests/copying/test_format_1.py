@@ -36,6 +36,7 @@ async def half_done(request, tmp_path, autojump_clock):
         yield Servers(old, new, old_node, new_node, Clock())
 
 
+@pytest.mark.slow
 async def test_it_is_finished_and_can_be_copied_back(half_done):
     old, new = half_done.old, half_done.new
     assert await half_done.cut_over() == []

@@ -25,6 +25,7 @@ async def test_the_log_keeps_its_order_on_a_server_that_reorders_streams(servers
     assert servers.said("they go one at a time")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", ["20.10", pytest.param("26.1", marks=pytest.mark.long)])
 async def test_the_log_keeps_its_order_without_a_wait_for_each_append(servers):
     await interleave(servers.old, 60)

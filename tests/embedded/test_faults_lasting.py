@@ -150,6 +150,7 @@ async def keep_writing(node, acknowledged):
         await trio.sleep(0.1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 4))])
 async def test_acknowledged_writes_survive_random_faults(seed, node):
     acknowledged = []

@@ -56,6 +56,7 @@ async def test_a_name_that_no_trailer_can_have_fails_wherever_its_character_is(s
     assert "500" in [block.get(":status") for block in sent]
 
 
+@pytest.mark.slow
 async def test_binary_details_stay_complete_unless_no_client_would_take_them(sent):
     async with open_over_grpc() as (_, conn):
         with pytest.raises(WrongExpectedVersion) as caught:

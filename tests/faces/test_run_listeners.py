@@ -82,6 +82,7 @@ def test_in_blocking_code_all_kinds_run_side_by_side_and_no_thread_is_left(setti
     assert [(name, thread.is_alive()) for name, thread in finished] == [("ana", False)] * 3
 
 
+@pytest.mark.slow
 def test_under_asyncio_an_error_ends_the_block_and_a_timeout_is_graceful(settings):
     async def fail(event):
         await asyncio.sleep(0.1)

@@ -24,6 +24,7 @@ print(*{name.partition(".")[0] for name in sys.modules})
 """
 
 
+@pytest.mark.slow
 def test_a_program_without_extras_loads_none():
     ran = subprocess.run([sys.executable, "-c", PLAIN_PROGRAM], capture_output=True, text=True, check=True)
     loaded = set(ran.stdout.split())
@@ -31,6 +32,7 @@ def test_a_program_without_extras_loads_none():
     assert loaded & PACKAGES_OF_EXTRAS == set()
 
 
+@pytest.mark.slow
 def test_the_code_for_copies_is_loaded_when_it_is_used():
     program = (
         "import sys, trio_extreme as te; print('trio_extreme.copying' in sys.modules, 'open_copier' in dir(te), "
@@ -40,6 +42,7 @@ def test_the_code_for_copies_is_loaded_when_it_is_used():
     assert ran.stdout.split() == ["False", "True", "True", "False"]
 
 
+@pytest.mark.slow
 def test_listeners_commands_and_sql_are_loaded_when_they_are_used():
     program = "import sys, trio_extreme as te; print(*sys.modules); print(te.listeners.__name__, te.Retry.__name__)"
     ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
@@ -48,6 +51,7 @@ def test_listeners_commands_and_sql_are_loaded_when_they_are_used():
     assert used == "trio_extreme.listeners Retry"
 
 
+@pytest.mark.slow
 def test_admin_and_the_stores_in_files_are_loaded_when_they_are_used():
     program = (
         "import sys, trio_extreme; print(*sorted({'sqlite3', 'trio_extreme.admin.admin'} & sys.modules.keys())); "
@@ -102,6 +106,7 @@ def test_a_package_that_fails_to_import_is_not_reported_as_missing(package, sour
     assert "pip install" not in errors
 
 
+@pytest.mark.slow
 def test_a_project_may_have_its_own_secrets_module(tmp_path):
     (tmp_path / "secrets.py").write_text('PASSWORD = "changeit"', "utf-8")
     modules = "trio_extreme.aio, trio_extreme.blocking, trio_extreme.browsing.serving, trio_extreme.cli.demo"

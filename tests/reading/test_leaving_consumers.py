@@ -47,6 +47,7 @@ async def test_consumers_of_different_groups_do_not_wait_for_each_other(conn):
     assert [await conn.last_number(f"$persistentsubscription-{stream}::g-parked") for stream in streams] == [0] * 20
 
 
+@pytest.mark.slow
 async def test_nested_blocks_wait_only_once(conn):
     streams = [f"jobs-{number}" for number in range(100)]
     async with AsyncExitStack() as stack:

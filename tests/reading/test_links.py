@@ -75,6 +75,7 @@ async def test_twelve_filtered_subscriptions_catch_up_in_the_time_of_one(node, c
     assert twelve <= one
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backwards", [False, True])
 async def test_short_reads_are_charged_for_the_events_that_exist(node, conn, backwards):
     await fill(conn, "account", 80, 100)
@@ -85,6 +86,7 @@ async def test_short_reads_are_charged_for_the_events_that_exist(node, conn, bac
     assert (one, many) == (3, 3)
 
 
+@pytest.mark.slow
 async def test_idle_subscriptions_resume_together(node, conn):
     await fill(conn, "invoice", 100, 2000)
     async with over_link(node) as (linked, _), trio.open_nursery() as nursery:
@@ -234,6 +236,7 @@ async def test_appends_do_not_time_out_behind_short_reads(node, conn):
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("small_reads", [1, 3])
 async def test_a_burst_of_large_reads_after_small_ones_keeps_the_connection(node, conn, small_reads):
     await fill(conn, "account", 1, 0)
@@ -280,6 +283,7 @@ async def test_readers_do_not_starve_a_subscription(node, conn):
     assert len(by_subscription) > 50
 
 
+@pytest.mark.slow
 async def test_readers_get_more_of_the_link_than_subscriptions(node, conn):
     await fill(conn, "history", 400, 10_000)
     async with over_link(node, 1e6) as (linked, _), trio.open_nursery() as nursery:
@@ -323,6 +327,7 @@ async def test_the_deadline_of_a_reader_holds_while_its_page_is_arriving(node, c
             await read(linked, "scans")
 
 
+@pytest.mark.slow
 async def test_filtered_subscriptions_keep_the_connection_if_all_events_suddenly_match(node, conn):
     await conn.append("clicks", [NewEvent("Clicked") for _ in range(1072)])
     await fill(conn, "invoice", 500, 800)

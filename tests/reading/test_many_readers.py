@@ -178,6 +178,7 @@ async def count_steps_of_waiting(work, count):
     return steps.count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("work", [follow, read_all])
 async def test_a_queued_grpc_read_does_nothing(work):
     few, many = [await count_steps_of_waiting(work, count) for count in (300, 1500)]
@@ -205,6 +206,7 @@ async def test_thousands_of_opening_subscriptions_starve_no_call_and_repeat_no_r
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", ["26.1"])
 async def test_other_grpc_calls_overtake_a_long_queue_of_reads(node):
     async with (
@@ -229,6 +231,7 @@ def count_pages():
     return sum(type(each) is Events for each in gc.get_objects())
 
 
+@pytest.mark.slow
 @both_protocols
 async def test_an_idle_subscription_or_listener_keeps_no_page(conn):
     async def consume():

@@ -224,6 +224,7 @@ async def test_acks_never_wait_behind_requests(nursery):
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["sent", "left", "lost"])
 async def test_too_many_unsent_acks_block_until_they_are_sent_or_dropped(how, nursery):
     """This back-pressure bounds memory if the peer stops reading."""

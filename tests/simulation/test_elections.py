@@ -72,6 +72,7 @@ def test_an_append_that_breaks_scavenges_is_found_within_fifty_seeds(bug, seeds)
         assert any("would break" in problem for seed in seeds for problem in simulate_elections(seed).problems)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, 1])
 def test_a_seed_always_gives_the_same_day(seed):
     assert simulate_elections(seed).trace.digest() == simulate_elections(seed).trace.digest()

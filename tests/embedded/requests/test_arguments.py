@@ -46,6 +46,7 @@ def test_invalid_arguments_are_a_bad_request(version, command):
     assert server.store.last_number("people") == -1
 
 
+@pytest.mark.slow
 def test_the_size_limit_of_an_event_is_exact(server):
     for event in (new_event("t", LARGE + b"x"), new_event("t", LARGE, metadata=b"x")):
         assert server.caller.ask(Command.WRITE_EVENTS, append("people", [event])).command == Command.BAD_REQUEST

@@ -349,6 +349,7 @@ async def test_a_handler_that_fails_while_the_server_is_away_has_failed(bank, no
     assert await entries_of(listener) == [(A, 0, "KeyError")]
 
 
+@pytest.mark.slow
 async def test_quick_retries_run_on_and_slow_ones_take_turns_with_new_events(bank, monkeypatch):
     def take_break(self, seconds, original=queues.KeyQueues._take_break):
         breaks.append(seconds)
@@ -397,6 +398,7 @@ async def test_a_key_that_has_failed_needs_a_slot(bank, monkeypatch):
     assert len(bank.failures) == 1
 
 
+@pytest.mark.slow
 async def test_a_full_queue_goes_on_as_soon_as_it_has_room_and_stops_when_told(bank, monkeypatch):
     monkeypatch.setattr(monitor, "MAX_ENTRIES", 1)
     bank.bad = {(A, 0), (B, 0), ("account-c", 0)}

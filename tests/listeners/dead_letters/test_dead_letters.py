@@ -121,6 +121,7 @@ async def test_a_batch_with_blocked_keys_finds_its_failed_event_at_once(bank, st
     assert [number for _, stream, number in bank.failures if stream == B] == [5, 5]
 
 
+@pytest.mark.slow
 async def test_a_key_is_retried_with_a_growing_delay_while_new_events_join_its_queue(bank):
     bank.bad = {(A, 0)}
     async with running(listener := bank.listener()):
@@ -155,6 +156,7 @@ async def test_a_removed_entry_is_subtracted_once(bank, stopped, monkeypatch, is
     assert await counts_while_draining(bank, monkeypatch, after_commit) == [2, 1]
 
 
+@pytest.mark.slow
 async def test_a_hundred_keys_that_fail_slowly_do_not_hold_up_the_others(bank):
     async def handle(event, db):
         if (event.stream, 0) in bank.bad:
@@ -333,6 +335,7 @@ async def test_an_entry_names_its_event_and_stores_none_of_its_data(bank, stoppe
     assert "card" not in str(bank.query(f"SELECT * FROM {TABLE}"))  # noqa: S608 - a constant
 
 
+@pytest.mark.slow
 async def test_status_metrics_and_reminders_show_the_queue(bank, stopped, caplog):
     reader = InMemoryMetricReader()
     bank.query(f"UPDATE {TABLE} SET added = added - 500")  # noqa: S608 - a constant
@@ -370,6 +373,7 @@ async def test_another_replica_requests_a_retry_of_one_key_or_of_all(bank):
         await bank.until_whole(listener, seconds=3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 2])
 async def test_discarding_lets_the_later_events_of_the_key_go_on(bank, stopped, count):
     async with running(stopped):
@@ -392,6 +396,7 @@ async def test_listeners_of_one_database_have_their_own_queues(bank, stopped):
 # --- the limit
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("batch", [None, 2])
 async def test_a_full_queue_stops_the_listener_which_says_why_and_keeps_retrying(bank, monkeypatch, caplog, batch):
     monkeypatch.setattr(monitor, "MAX_ENTRIES", 3)

@@ -51,6 +51,7 @@ async def append(conn, stream, count):
 # --- among keys
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_requested", [False, True])
 async def test_old_keys_that_fail_slowly_do_not_take_every_turn(bank, is_requested):
     async def handle(event, db):
@@ -220,6 +221,7 @@ async def test_without_batches_a_burst_into_a_draining_stream_does_not_stop_the_
     assert max(delays) < 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_restarted", [False, True])
 async def test_a_new_event_waits_for_only_one_of_a_hundred_retries_that_fail_quickly(bank, conn, is_restarted):
     async def handle(event, db):
@@ -328,6 +330,7 @@ def seeds(quick, slow, long):
     return [pytest.param(seed, marks=marks) for group, marks in marked for seed in group]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(range(48, 50), range(50, 60), range(60, 260)))
 async def test_a_random_workload_has_the_properties(autojump_clock, path, seed):
     store = partial(SqliteCheckpoints, path, setup=WITHOUT_SYNC + APPLIED, run_sync=run_inline)

@@ -208,6 +208,7 @@ async def test_new_events_get_as_much_time_as_a_failed_retry_has_had_up_to_five_
     assert [round(later[0] - earlier[0]) for earlier, later in pairwise(bank.failures)] == [gap, gap]
 
 
+@pytest.mark.slow
 async def test_a_long_queue_that_heals_later_takes_turns_with_new_events(bank):
     bank.bad = {(A, 0)}
     await bank.write("a", rounds=100)
@@ -222,6 +223,7 @@ async def test_a_long_queue_that_heals_later_takes_turns_with_new_events(bank):
         await bank.until_whole(listener, seconds=25)
 
 
+@pytest.mark.slow
 async def test_the_queue_of_a_key_that_needs_most_of_the_time_drains(bank):
     bank.bad = {(A, 0)}
     async with running(listener := bank.listener(slowly(bank, 0.05))):
@@ -373,6 +375,7 @@ async def test_an_event_is_found_to_be_gone_without_the_permission_to_read_metad
     assert (entry.is_gone, entry.error) == (is_gone, "NameError" if is_gone else "ServerBehind")
 
 
+@pytest.mark.slow
 async def test_a_hundred_events_of_one_stream_are_found_to_be_gone_at_once(bank, conn):
     await bank.write("a", rounds=101)
     listener = await bad_deploy(bank, stream=A)
@@ -403,6 +406,7 @@ async def test_retry_says_that_an_entry_which_is_wrongly_gone_needs_a_rebuild(ba
 # --- costs
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", ["4.1.1"])
 async def test_filling_and_draining_read_each_entry_only_a_few_times(bank, monkeypatch):
     async def summary(table, original=DeadLetterTable.summary):
@@ -440,6 +444,7 @@ async def test_filling_and_draining_read_each_entry_only_a_few_times(bank, monke
 # --- logs
 
 
+@pytest.mark.slow
 async def test_the_traceback_is_logged_once_for_a_hundred_keys_without_a_wait(bank, caplog):
     await bank.write(range(100), rounds=1)
     bank.bad = {(stream, 0) for stream in bank.written}

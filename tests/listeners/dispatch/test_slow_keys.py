@@ -156,6 +156,7 @@ def lead_of(seen):
     return len(handled) - min(set(range(len(handled) + 1)) - handled)
 
 
+@pytest.mark.slow
 @always_both_protocols
 @pytest.mark.parametrize("seconds", [0.1, 3])
 async def test_a_busy_key_keeps_the_others_close_so_that_a_pause_is_quick(conn, seconds):
@@ -203,6 +204,7 @@ def in_runs(event):
     return event.number // 150
 
 
+@pytest.mark.slow
 @always_both_protocols
 async def test_keys_that_come_in_runs_keep_all_tasks_busy_and_a_pause_is_still_quick(conn):
     await conn.append("people", new_events(2400))
@@ -281,6 +283,7 @@ async def test_a_backlog_that_others_pass_fits_into_a_short_grace(conn):
     assert await handled_twice_after_a_restart(conn, types, {"Busy": 0.01, "Other": 0.01}, grace=2) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", [[], ["Costly"]], ids=["a new type", "a known type"])
 async def test_quick_calls_of_a_key_do_not_hide_its_costly_events(conn, first):
     types = first + ["Cheap"] * 80 + ["Costly"] * 100 + ["Other"] * 100

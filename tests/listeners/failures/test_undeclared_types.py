@@ -269,6 +269,7 @@ async def test_a_patient_retry_waits_only_about_a_minute_for_a_foreign_type(conn
         assert booked == [5]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_wrapped", [False, True])
 async def test_a_transient_error_gets_all_of_a_patient_retry(conn, is_wrapped):
     class Remote(Envelopes):

@@ -237,6 +237,7 @@ async def test_a_listener_that_has_handled_nothing_has_nothing_to_patch(conn, ma
     assert model.rows() == [0]
 
 
+@pytest.mark.slow
 @always_both_protocols
 @pytest.mark.parametrize("stream", ["people", ALL])
 async def test_it_waits_a_moment_for_a_server_that_is_behind_and_then_refuses(conn, make, model, version, stream):

@@ -27,6 +27,7 @@ async def frames_in(conn, seconds):
     return conn.statistics().frames_sent - before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replica", ["active", "standby", "never started"])
 async def test_the_traffic_does_not_grow_with_the_waiters(conn, replica):
     async def frames_of(waiters):
@@ -155,6 +156,7 @@ async def test_the_log_is_counted_while_the_listener_is_held_up(conn, options, s
         assert listener.status.lag_events == 600
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("minutes", "is_counted"), [(14, True), (16, False)])
 async def test_the_log_is_counted_for_a_quarter_of_an_hour_after_a_read(conn, minutes, is_counted):
     await conn.append("order-1", new_events(100))
@@ -170,6 +172,7 @@ async def test_the_log_is_counted_for_a_quarter_of_an_hour_after_a_read(conn, mi
     assert (status.lag_events == 300 - status.handled) == is_counted
 
 
+@pytest.mark.slow
 @always_both_protocols
 async def test_a_standby_counts_one_page_and_then_only_what_is_added_to_it(conn, node):
     await conn.append("order-1", [NewEvent("Placed", b"x" * 1000) for _ in range(300)])
