@@ -72,7 +72,7 @@ class Postgres:
             # With its own timeout, the function would wait a tenth of a second for each session in turn.
             while left := connection.execute(f"SELECT pid, query, pg_terminate_backend(pid) {others}").fetchall():
                 assert time.monotonic() < deadline, f"these sessions do not end: {left}"
-                time.sleep(0.005)
+                time.sleep(0.005)  # The server does not announce that a session has ended.
             drops = [f"DROP SCHEMA {name} CASCADE;" for (name,) in connection.execute(schemas)]
             connection.execute("".join(drops) + "CREATE SCHEMA public; GRANT USAGE ON SCHEMA public TO PUBLIC")
 
@@ -92,7 +92,7 @@ class Postgres:
             if answers(self.dsn):
                 return
             assert time.monotonic() < deadline, (self._folder / "log").read_text()[-2000:]
-            time.sleep(0.05)
+            time.sleep(0.05)  # Only a login shows that the server is ready.
 
     def stop(self):
         """Shut down as for an upgrade: all sessions are ended."""
