@@ -68,7 +68,9 @@ def growth_of(name):
     run = getattr(library, name)
     # Acked events are remembered for a while, up to four times as many.
     with mock.patch.object(library, "IN_FLIGHT", 50):
-        return peak_memory(run, 6000) - peak_memory(run, 2000)
+        # The short run comes first: a leaking list that grows is counted whole, with what earlier runs put into it.
+        few = peak_memory(run, 2000)
+        return peak_memory(run, 6000) - few
 
 
 @pytest.mark.parametrize("run", LASTING, ids=lambda run: run.__name__)

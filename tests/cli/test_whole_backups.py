@@ -307,7 +307,8 @@ def peaks_of_verifying(folder, *counts):
 
 @pytest.mark.slow
 def test_verifying_ten_times_the_lines_takes_no_more_memory(tmp_path):
-    many, few = call_in_new_process(peaks_of_verifying, str(tmp_path), 10_000, 1000)
+    # The short run comes first: a leaking list that grows is counted whole, with what earlier runs put into it.
+    few, many = call_in_new_process(peaks_of_verifying, str(tmp_path), 1000, 10_000)
     # Less than four bytes for each further line.
     assert many < few + 32_000
 
