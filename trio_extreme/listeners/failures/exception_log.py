@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from inspect import unwrap
 from typing import Any
 
 from trio_extreme.listeners.diagnostics.stalls import describe
-from trio_extreme.listeners.handlers import Handlers, name_of
+from trio_extreme.listeners.handlers import name_failed
 
 _LOGGER_NAME = "trio_extreme.handler_errors"
 
@@ -33,9 +32,4 @@ class HandlerErrors:
         return f"The handler is {self._name_for(given)}. To log its exceptions, set the level of {_LOGGER_NAME!r}"
 
     def _name_for(self, given: Any) -> str:
-        function: Any = unwrap(self._handle)
-        # A mock of `Handlers` passes `isinstance`, but has no functions.
-        if issubclass(type(function), Handlers):
-            event = given[0] if isinstance(given, list) else given
-            function, _ = function._by_type.get(event.type, function._otherwise)
-        return name_of(function)
+        return name_failed(self._handle, given[0] if isinstance(given, list) else given)
