@@ -120,9 +120,8 @@ class Stub(ast.NodeTransformer):
                 argument.annotation = self.parameter_type(argument)
         node.args.defaults = [*map(self.default, node.args.defaults)]
         node.args.kw_defaults = [*map(self.default, node.args.kw_defaults)]
-        kept = [
-            each for each in decorators if each in ("property", "overload") or (is_users and each == "abstractmethod")
-        ]
+        wanted = ("property", "overload", *(("abstractmethod", "staticmethod") if is_users else ()))
+        kept = [each for each in decorators if each in wanted]
         self.imports |= {("typing", each) for each in kept if each == "overload"}
         self.imports |= {("abc", each) for each in kept if each == "abstractmethod"}
         keyword = "async def" if isinstance(node, ast.AsyncFunctionDef) and not self.is_blocking else "def"

@@ -25,11 +25,12 @@ class HandlerErrors:
         # A level that this logger only inherits does not count: DEBUG for a whole program must not expose event data.
         if isinstance(logger, logging.Logger) and logger.level != logging.NOTSET:
             msg = "the handler %s of %s has failed at %s"
-            logger.error(msg, self._name_for(given), self._who, describe(given), exc_info=error)
+            logger.error(msg, self._name_for(given, error), self._who, describe(given), exc_info=error)
 
-    def hint(self, given: Any) -> str:
+    def hint(self, given: Any, error: Exception) -> str:
         """Return the end of a message about a failure. An error at a flush or a commit has no frame of the handler."""
-        return f"The handler is {self._name_for(given)}. To log its exceptions, set the level of {_LOGGER_NAME!r}"
+        name = self._name_for(given, error)
+        return f"The handler is {name}. To log its exceptions, set the level of {_LOGGER_NAME!r}"
 
-    def _name_for(self, given: Any) -> str:
-        return name_failed(self._handle, given[0] if isinstance(given, list) else given)
+    def _name_for(self, given: Any, error: Exception) -> str:
+        return name_failed(self._handle, given[0] if isinstance(given, list) else given, error)

@@ -101,7 +101,8 @@ class Retries:
         elif (retries and cause == self._series.cause) or not self._series.is_to_be_logged(cause):
             return
         msg = "%s retries %s, whose handler raised %s\n%s\n%s"
-        logger.warning(msg, self._waits.who, describe(given), type(error).__name__, cause, self._errors.hint(given))
+        hint = self._errors.hint(given, error)
+        logger.warning(msg, self._waits.who, describe(given), type(error).__name__, cause, hint)
 
 
 class Tracebacks:
@@ -119,4 +120,4 @@ class Tracebacks:
         elif not self._series.is_to_be_logged(cause):
             return
         msg = "%s has the dead letter %s, whose handler raised %s\n%s\n%s"
-        logger.warning(msg, self._who, event, type(error).__name__, cause, self._errors.hint(event))
+        logger.warning(msg, self._who, event, type(error).__name__, cause, self._errors.hint(event, error))
