@@ -5,15 +5,18 @@ It is no base class of the listeners, because its names could collide with those
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeAlias
 
 from trio_extreme.checkpoints.sql.store import SqlCheckpoints
 from trio_extreme.listeners.runs.runner import Runner
 from trio_extreme.listeners.status import Activity, ListenerState, ListenerStatus
 from trio_extreme.model.values import Position
+
+NamesByStorage: TypeAlias = Mapping[Hashable, frozenset[str]]
+"""The names of the checkpoints that the listeners of a block use in each storage."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -28,9 +31,9 @@ class Supervised:
     #: Returns the status, without asking for `lag_events` to be counted. Any thread may call it.
     snapshot: Callable[[], ListenerStatus]
     #: The name and the storage of its checkpoint.
-    claim: tuple[str, object] | None = None
+    claim: tuple[str, Hashable] | None = None
 
-    def among(self, block: Sequence[Supervised], grace: float) -> AbstractContextManager[None]:  # noqa: ARG002
+    def among(self, block: NamesByStorage, grace: float) -> AbstractContextManager[None]:  # noqa: ARG002
         """Return a context manager in which it knows the listeners of its block, and the time for a shutdown."""
         return nullcontext()
 
@@ -69,10 +72,10 @@ class SupervisedRunner(Supervised):
     runner: Runner
     reached: Callable[[int | Position | None], Awaitable[None]]
 
-    def among(self, block: Sequence[Supervised], grace: float) -> AbstractContextManager[None]:
+    def among(self, block: NamesByStorage, grace: float) -> AbstractContextManager[None]:
         assert self.claim is not None
-        claims = [each.claim for each in block if each.claim is not None]
-        return self.runner.among([name for name, storage in claims if storage == self.claim[1]], grace)
+        _, storage = self.claim
+        return self.runner.among(block[storage], grace)
 
     def activities(self) -> tuple[ListenerState, dict[int, Activity]]:
         return self.runner.state, self.runner.activities()
