@@ -11,7 +11,7 @@ from trio_extreme import Checkpoints
 from trio_extreme.faces.classes import KINDS
 from trio_extreme.faces.deriving import public_members
 from trio_extreme.faces.face import OnConnection
-from trio_extreme.faces.marks import FACTORIES, PARAMETERS, POSTED
+from trio_extreme.faces.marks import FACTORIES, PARAMETERS, POSTED, Parameter
 
 CARRY_CODE = {abc.Callable, abc.Iterable, abc.Iterator, abc.AsyncIterable, abc.AsyncIterator, abc.Awaitable}
 
@@ -36,7 +36,11 @@ def needing_marks(function):
 
 def test_exactly_the_parameters_that_carry_code_are_marked():
     needed = {f"{kind.__name__}.{name}": needing_marks(member) for kind, name, member in methods()}
-    marked = {method: set(marks) for method, marks in PARAMETERS.items()}
+    marked = {
+        method: names
+        for method, marks in PARAMETERS.items()
+        if (names := {name for name, mark in marks.items() if mark is not Parameter.MUTABLE})
+    }
     assert marked == {method: names for method, names in needed.items() if names}, "see trio_extreme/faces/marks.py"
 
 

@@ -60,8 +60,7 @@ class AutoAck:
     def begin_work(self, taker: Caller) -> None:
         """Note that a taker has just got its events."""
         self._watch(taker)
-        # A copy, because the user may change the list.
-        self._work = _Work(list(taker.events), taker, taker.interruptions())
+        self._work = _Work(taker.events, taker, taker.interruptions())
         self._is_same_loop = True
 
     def ask(self, asker: Caller, frame: FrameType | None) -> None:
