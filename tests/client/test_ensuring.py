@@ -281,3 +281,29 @@ async def test_creating_a_filtered_group_logs_one_warning(method, caplog):
     assert record.levelname == "WARNING"
     assert "group 'g' of $all has a filter" in record.message
     assert "a Listener with the filter" in record.message
+
+
+# --- links
+
+
+@pytest.mark.parametrize("method", ["create_persistent", "ensure_persistent"])
+async def test_creating_a_group_that_delivers_only_links_logs_one_warning(conn, method, caplog):
+    create = getattr(conn, method)
+    await create("order-1", "g")
+    await create("$ce-order", "resolving", PersistentSettings(resolve_link_tos=True))
+    assert not caplog.records
+    for stream in ("$ce-order", "$et-Placed", "$bc-42"):
+        caplog.clear()
+        await create(stream, "g")
+        await conn.ensure_persistent(stream, "g", update=True)
+        (record,) = caplog.records
+        assert record.levelname == "WARNING"
+        assert f"group 'g' of stream {stream!r} delivers links" in record.message
+        assert "resolve_link_tos=True" in record.message
+
+
+@pytest.mark.parametrize(("method", "options"), [("update_persistent", {}), ("ensure_persistent", {"update": True})])
+async def test_so_does_an_update_that_turns_resolving_off(conn, method, options, caplog):
+    await conn.create_persistent("$ce-order", "g", PersistentSettings(resolve_link_tos=True))
+    await getattr(conn, method)("$ce-order", "g", PersistentSettings(message_timeout=60), **options)
+    assert caplog.text.count("delivers links") == 1

@@ -105,3 +105,13 @@ async def test_a_read_only_connection_refuses_before_it_reads():
         with pytest.raises(ReadOnly, match="nothing was sent"):
             await update(conn)
     assert peer.commands() == []
+
+
+async def test_custom_keys_are_written_as_they_were_when_the_call_began(node, conn):
+    custom = {"owner": "ana"}
+    node.faults.delay(1)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(lambda: conn.update_metadata("s", custom=custom))
+        await trio.sleep(0.5)
+        custom["owner"] = "ben"
+    assert (await conn.get_metadata("s")).custom == {"owner": "ana"}
