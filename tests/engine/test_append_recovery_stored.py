@@ -5,7 +5,7 @@ import trio
 
 from tests.engine.scripting import WRITE, start
 from tests.support.helpers import assert_nothing_left, new_events
-from trio_extreme import NewEvent, StreamMetadata, open_connection
+from trio_extreme import NewEvent, OutcomeUnknown, StreamMetadata, WrongExpectedVersion, open_connection
 from trio_extreme.client.connection import open_engine
 from trio_extreme.client.transports import transport_for
 from trio_extreme.embedded import open_node
@@ -107,3 +107,14 @@ async def test_a_search_that_waits_for_a_node_that_is_not_ready_goes_on_in_the_n
         await trio.sleep(node.settings.attempt_timeout + 0.1)
         node.faults.kill_connections()
     assert (await lost.value()).last == 0
+
+
+@pytest.mark.parametrize("copy_at", [0, 3], ids=["earlier", "later"])
+async def test_a_refused_append_is_not_taken_for_another_with_the_same_ids(node, conn, copy_at):
+    locked = NewEvent("Locked")
+    for number in range(4):
+        await conn.append("s", locked if number == copy_at else NewEvent("Other"), expected=number - 1)
+    node.faults.drop_reply(WRITE, kill=True)
+    with pytest.raises((WrongExpectedVersion, OutcomeUnknown)):
+        await conn.append("s", locked, expected=1)
+    assert await conn.last_number("s") == 3
