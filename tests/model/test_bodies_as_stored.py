@@ -543,3 +543,12 @@ def test_an_error_of_an_upgrade_names_the_event():
         types.decode(recorded("Old", {"sum": "x"}, stream="account", number=3))
     with pytest.raises(KeyError, match="in event 3 of stream 'account', of type 'Old'"):
         types.decode(recorded("Old", {}, stream="account", number=3))
+
+
+@pytest.mark.parametrize(("base", "value"), [(str, "eur"), (object, "eur"), (int, 978)])
+def test_an_enum_key_of_an_upcaster_becomes_its_value(base, value):
+    currency = enum.Enum("Currency", {"EUR": value}, type=None if base is object else base)
+    priced = make_dataclass("Priced", [("prices", dict[str, int])])
+    types = EventTypes()
+    types.add(priced, older={"Old": lambda old: {"prices": {currency.EUR: old["cents"]}}})
+    assert types.decode(recorded("Old", {"cents": 500})).prices == {str(value): 500}
