@@ -123,9 +123,9 @@ async def test_wrong_version_is_unknown_if_the_stream_may_still_reach_it(kind, w
 
 @each_append
 async def test_wrong_version_is_success_if_the_events_are_found(kind, write):
-    write.peer.always(SEARCH, SEARCH_DONE, stored([8, 7, 6], [*new_events(1), *EVENTS[::-1]]))
+    write.peer.always(SEARCH, SEARCH_DONE, stored([6, 5, 4], [*new_events(1), *EVENTS[::-1]]))
     write.refuse(Written.WrongExpectedVersion)
-    assert await write.call.value() == WriteResult(6, 7, None)
+    assert await write.call.value() == WriteResult(4, 5, None)
 
 
 @each_delete
