@@ -31,8 +31,10 @@ MAX_ANSWER = 8 * 1024 * 1024
 class Call:
     """One call of one user. `action` is for errors: "listing users"."""
 
-    def __init__(self, action: str, connect: Connect) -> None:
+    def __init__(self, action: str, connect: Connect, *, is_for_change: bool = False) -> None:
         self.action = action
+        #: True for a change, and for a read that decides about one.
+        self.is_for_change = is_for_change
         #: None for anonymous.
         self.user: Credentials | None = None
         self._connect = connect

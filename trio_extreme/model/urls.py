@@ -27,6 +27,7 @@ _KEY = re.compile("[a-z_]{1,40}")
 
 _WEB = "it means the web interface, on port 2113; write eventstore://host:1113 for TCP, or esdb://host:2113 for gRPC"
 _EXAMPLE = "eventstore://admin:changeit@localhost:1113"
+KEEPS_QUOTES = "unlike a shell, docker --env-file keeps them"
 
 
 def parse_url(url: str, options: Mapping[str, Parser], synonyms: Mapping[str, str] | None = None) -> dict[str, Any]:
@@ -107,6 +108,17 @@ def parse_variables(given: Mapping[str, str], prefix: str, options: Mapping[str,
             raise InvalidArgument(f"environment: {name} is unknown; {hint}")
         found[key] = convert(f"environment: {name}", text, options[key])
     return found
+
+
+def is_quoted(text: str) -> bool:
+    text = text.strip()
+    return text.startswith(("'", '"')) and text.endswith(text[0])
+
+
+def refuse_quotes(name: str, address: str) -> None:
+    """Raise `InvalidArgument` for an address in quotes."""
+    if is_quoted(address):
+        raise InvalidArgument(f"{name}: remove the quotes around the address; {KEEPS_QUOTES}")
 
 
 def read_seeds(text: str) -> tuple[Seed, ...]:
