@@ -66,6 +66,31 @@ async def test_an_interrupt_wins(interrupt):
     assert isinstance(info.value.__cause__, BaseExceptionGroup)
 
 
+class Shutdown(SystemExit):
+    def __init__(self, *, reason):
+        super().__init__(3)
+        self.reason = reason
+
+
+@pytest.mark.parametrize("link", [None, "__cause__", "__context__"])
+@pytest.mark.parametrize("others", [(), (KeyError("private"),)])
+async def test_an_interrupt_arrives_as_the_same_object_and_hides_no_error(link, others):
+    raised = Shutdown(reason="maintenance")
+    own = OSError()
+    if link:
+        setattr(raised, link, own)
+    with pytest.raises(Shutdown) as info:
+        async with open_plain_nursery():
+            await run_together(*others, body=raised)
+    assert info.value is raised
+    assert raised.__context__ is (own if link == "__context__" else None)
+    if others and not link:
+        assert raised.__cause__.exceptions == others
+    else:
+        assert raised.__cause__ is (own if link == "__cause__" else None)
+    assert getattr(raised, "__notes__", []) == (["another task has failed with KeyError"] if others and link else [])
+
+
 async def test_error_wins_over_a_cancellation():
     with trio.CancelScope() as scope:
         scope.cancel()

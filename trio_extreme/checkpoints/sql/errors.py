@@ -8,6 +8,8 @@ from __future__ import annotations
 import re
 from enum import Enum, auto
 
+from trio_extreme.model.causes import causes_of
+
 DEADLOCK = "40P01"
 IN_FAILED_TRANSACTION = "25P02"
 NO_PRIVILEGE = "42501"
@@ -217,9 +219,10 @@ def _classify_sqlite(error: BaseException) -> Cause:
 
 def unwrap(error: BaseException) -> BaseException:
     """Return the driver's error inside one of SQLAlchemy or Django, or else this one."""
-    while _package(error) in _FRAMEWORKS and error.__cause__ is not None:
-        error = error.__cause__
-    return error
+    for cause in causes_of(error):
+        if _package(cause) not in _FRAMEWORKS:
+            break
+    return cause
 
 
 def leaves_of(error: BaseException) -> list[BaseException]:

@@ -1,0 +1,32 @@
+"""Follows the causes of an error, for code that looks for a certain one or changes all of them.
+
+Causes can form a cycle, as after `raise error from error`. So each error is yielded once, and every walk ends.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+
+def causes_of(error: BaseException) -> Iterator[BaseException]:
+    """Yield an error, its `__cause__`, the cause of that, and so on."""
+    seen: set[int] = set()
+    each: BaseException | None = error
+    while each is not None and id(each) not in seen:
+        seen.add(id(each))
+        yield each
+        each = each.__cause__
+
+
+def related_errors(error: BaseException) -> Iterator[BaseException]:
+    """Yield an error, and all that can be reached from it through causes, contexts and the members of groups."""
+    seen: set[int] = set()
+    unseen: list[BaseException | None] = [error]
+    while unseen:
+        each = unseen.pop()
+        if each is not None and id(each) not in seen:
+            seen.add(id(each))
+            yield each
+            unseen += [each.__context__, each.__cause__]
+            if isinstance(each, BaseExceptionGroup):
+                unseen += each.exceptions
