@@ -81,6 +81,25 @@ def test_fewer_bytes_make_a_measurement_once_they_are_slow_without_their_longest
     assert link.rate == 300 / sum(waits)
 
 
+@pytest.mark.parametrize(("pause", "is_measured"), [(4.9, True), (5.1, False)])
+def test_an_unfinished_measurement_is_discarded_after_five_seconds(pause, is_measured):
+    link = LinkSpeed()
+    link.note_transfer(KIB, 1, now=100)
+    assert link.note_transfer(20 * KIB, 0, now=100 + pause) is is_measured
+
+
+def test_further_bytes_do_not_keep_an_unfinished_measurement_alive():
+    link = LinkSpeed()
+    link.note_transfer(KIB, 1, now=100)
+    assert not any(link.note_transfer(KIB, 0, now=now) for now in range(103, 200, 3))
+
+
+def test_a_link_is_measured_although_each_wait_outlasts_a_measurement():
+    link = LinkSpeed()
+    assert [link.note_transfer(600, 6, now=now) for now in (6, 12)] == [False, True]
+    assert link.rate == 100
+
+
 async def test_no_page_overtakes_one_that_waits():
     assert Budget().ask(Page(), Page(), Page(900 * KIB), Page(), Page(100 * KIB)) == [True] * 3 + [False] * 2
 
