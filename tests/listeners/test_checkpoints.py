@@ -18,6 +18,7 @@ from trio_extreme import (
     FileCheckpoints,
     Filter,
     InvalidArgument,
+    Listener,
     MemoryCheckpoints,
     Position,
     SqliteCheckpoints,
@@ -121,10 +122,34 @@ def test_the_mark_of_a_filter_is_the_same_in_every_release():
     assert from_text("41@$all#0c91622c", "$all#0c91622c", "it") == 41
 
 
-@pytest.mark.parametrize("text", ["", "41", "@s", "4 1@s", "-2@s", f"{10**19}@s", f"{2**63}@s", "C:1/P:1@s", "41@$all"])
+@pytest.mark.parametrize("text", ["", "4x", "@s", "4 1@s", "-2@s", f"{10**19}@s", f"{2**63}@s", "C:1/P:1@s", "41@$all"])
 def test_a_damaged_text_is_reported(text):
-    with pytest.raises(CheckpointError, match=r"checkpoint 'x' is damaged"):
+    with pytest.raises(CheckpointError, match=r"checkpoint 'x' is damaged: .* like '(41@s|C:1250/P:1250@\$all)'"):
         from_text(text, ALL if text.endswith(ALL) else "s", "checkpoint 'x'")
+
+
+@pytest.mark.parametrize(
+    ("stream", "loaded", "advice"),
+    [
+        ("people", "0", "must have the form '0@people', not '0'"),
+        ("people", "-1", "must have the form '-1@people', not '-1'"),
+        (ALL, "C:5/P:5", "must have the form 'C:5/P:5@$all', not 'C:5/P:5'"),
+        ("people", 0, "must be a str like '41@people', not int"),
+        (ALL, b"C:5/P:5@$all", "must be a str like 'C:1250/P:1250@$all', not bytes"),
+    ],
+)
+async def test_a_store_that_loads_only_a_number_is_shown_the_expected_form(conn, stream, loaded, advice):
+    class Ported(MemoryCheckpoints):
+        async def load(self, name):
+            return loaded
+
+    async def handle(event):
+        pass
+
+    with pytest.raises(CheckpointError, match="a store must load the text that the listener has stored") as caught:
+        await Listener(conn, stream, handle, checkpoints=Ported()).run()
+    assert advice in str(caught.value)
+    assert "damaged" not in str(caught.value)
 
 
 # --- holding a name

@@ -2,7 +2,8 @@
 
 import json
 import math
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
+from decimal import Decimal
 from uuid import UUID
 
 import pytest
@@ -76,9 +77,12 @@ def test_values_without_a_json_form_are_refused(value):
         ({"type": 3}, "^type must be a non-empty string, not 3"),
         ({"type": b"t"}, "^type must be a non-empty string, not b't'"),
         ({"type": "\ud800"}, "^type: half of a surrogate pair"),
-        ({"type": "t", "data": "text"}, r"^data must be bytes, not str; NewEvent.json\(\)"),
-        ({"type": "t", "data": {}}, "^data must be bytes, not dict"),
-        ({"type": "t", "data": bytearray()}, "^data must be bytes, not bytearray"),
+        (
+            {"type": "t", "data": "text"},
+            r"^data must be bytes, not str; call its encode\(\), and pass is_json=True if it is JSON$",
+        ),
+        ({"type": "t", "data": {}}, r"^data must be bytes, not dict; NewEvent.json\(\)"),
+        ({"type": "t", "data": bytearray()}, r"^data must be bytes, not bytearray; convert it with bytes\(\)"),
         ({"type": "t", "metadata": "text"}, "^metadata must be bytes, not str"),
         ({"type": "t", "id": str(ID)}, "^id must be a uuid.UUID"),
         ({"type": "t", "id": UUID(int=0)}, "^id must be .* not all zeros"),
@@ -209,3 +213,17 @@ def test_events_equal_any_sequence_of_the_same_events():
     assert events != iter(events)
     with pytest.raises(TypeError):
         hash(events)
+
+
+@pytest.mark.parametrize("value", [ID, datetime(2020, 1, 2, tzinfo=UTC), date(2020, 1, 2), Decimal("1.10")])
+def test_a_value_without_a_json_form_is_told_both_remedies(value):
+    with pytest.raises(InvalidArgument, match=rf"type {type(value).__name__} .* default= .* NewEvent\.of\(\)"):
+        NewEvent.json("Paid", {"a": [value]})
+    assert NewEvent.json("Paid", value, default=str).data == f'"{value}"'.encode()
+
+
+def test_metadata_without_a_json_form_is_not_told_to_use_a_class():
+    with pytest.raises(
+        InvalidArgument, match=r"^metadata .* convert it first, or use NewEvent\.json\(\) with default=$"
+    ):
+        NewEvent.json("Paid", {}, {"fee": Decimal(1)})
