@@ -203,7 +203,7 @@ def after_asking_for_the_bind(number, db, other):
     "way",
     ["binds", "get_bind", with_bind_arguments, with_connection, with_a_look_at_the_session, after_asking_for_the_bind],
 )
-def test_statements_for_another_bind_are_committed(driver, start, shop, dsn, archive, batch, way):
+def test_statements_for_another_bind_are_committed(driver, start, shop, dsn, *, archive, batch, way):
     class Routing(orm.Session):
         def get_bind(self, mapper=None, **options):
             return plain_other if mapper is Audit.__mapper__ else super().get_bind(mapper, **options)
@@ -324,7 +324,7 @@ def test_the_authorizer_of_an_sqlite_engine_stays(driver, start, shop, archive):
 
 @each_driver(["django"])
 @pytest.mark.parametrize("is_kept", [False, True])
-def test_a_django_connection_from_before_the_run_is_reported_once(driver, start, shop, dsn, is_kept, caplog):
+def test_a_django_connection_from_before_the_run_is_reported_once(driver, start, shop, dsn, *, is_kept, caplog):
     from django.db import connections, transaction  # noqa: PLC0415 - the README's tests do not install it
 
     async def handle(event, db):
