@@ -27,9 +27,9 @@ from weakref import WeakSet
 import trio
 
 from trio_extreme.faces.clock import RealClock
-from trio_extreme.faces.contexts import run_in
 from trio_extreme.faces.doorbell import Doorbell
 from trio_extreme.faces.process import Sockets, discard_inherited_workers, find_obstacle
+from trio_extreme.listeners.contexts import run_in
 
 logger = logging.getLogger("trio_extreme.connection")
 
