@@ -3,7 +3,7 @@
 import pytest
 
 from tests.aggregates.accounts import Deposited
-from trio_extreme import Aggregates, EventTypes
+from trio_extreme import Aggregates, EventTypes, OutcomeUnknown, WrongExpectedVersion
 
 
 class FailingOnce(EventTypes):
@@ -29,3 +29,18 @@ async def test_a_command_succeeds_if_its_stored_events_cannot_be_decoded(totals)
     decision = await totals.decide("a", lambda _: [Deposited(100)])
     assert (decision.state, decision.events) == (100, (Deposited(100),))
     assert await totals.load("a") == (100, 0)
+
+
+async def test_a_command_stays_in_doubt_if_the_events_that_would_settle_it_cannot_be_decoded(conn, totals, monkeypatch):
+    store = conn.append
+
+    async def append(stream, events, expected):
+        if await conn.last_number(stream) is not None:
+            raise WrongExpectedVersion(stream, expected, 0)
+        await store(stream, events, expected=expected)
+        raise OutcomeUnknown("no answer came", [event.id for event in events])
+
+    monkeypatch.setattr(conn, "append", append)
+    with pytest.raises(OutcomeUnknown) as caught:
+        await totals.decide("a", lambda _: [Deposited(100)])
+    assert isinstance(caught.value.__cause__, ConnectionError)

@@ -26,7 +26,6 @@ from trio_extreme.errors import (
     OutcomeUnknown,
     ReadOnly,
     TooManyConflicts,
-    TrioExtremeError,
 )
 from trio_extreme.model.backoff import backoff
 
@@ -70,10 +69,10 @@ class Conflicts:
         """Raise `OutcomeUnknown` for an error in the block, if the append before the last conflict may be written."""
         try:
             yield
-        except TrioExtremeError as error:
+        except Exception as error:
             if self.doubt is None:
                 raise
-            # This error would say that nothing was written.
+            # This error would say that nothing was written, even if it comes from the user's `decode` or `evolve`.
             raise self.doubt from error
 
     async def complete(self, history: History[Any, Any]) -> None:
