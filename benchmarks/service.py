@@ -3,11 +3,14 @@
 Two asyncio replicas run in processes of their own. Each has the same read models on one store, half with partitions,
 and 200 tasks that append an event and wait for a read model with `reached`. The embedded node runs in a further
 process, and speaks gRPC with TLS.
+
+With `--combined`, one replica has all read models on one listener, and is compared with a hand-written loop.
 """
 
 from __future__ import annotations
 
 import argparse
+import asyncio
 import json
 import subprocess
 import sys
@@ -24,7 +27,8 @@ from typing import Any
 import psycopg
 import trustme
 
-from benchmarks.service_replica import read_model, type_of
+from benchmarks.service_combined import USERS
+from benchmarks.service_replica import SETUP, read_model, type_of
 from tests.support.postgres import free_port, query, running_postgres
 from trio_extreme import Filter, PostgresCheckpoints, aio
 
@@ -103,16 +107,26 @@ class Service:
         replica.read()
         return replica
 
+    def start_side(self, side: str) -> Program:
+        program = self._start("benchmarks.service_combined", side, self.url, self.dsn, self.models)
+        program.read()
+        return program
+
     def connections(self) -> int:
         return int(query(self.dsn, _COUNT)[0][0])
 
     async def check(self) -> int:
-        """Wait for all read models, and check that each has its events once and in order. Return their number."""
-        written = defaultdict[str, dict[str, list[int]]](lambda: defaultdict(list))
+        """Wait for all read models, and check their rows. Return the number of events."""
         async with aio.open_connection(self.url) as conn:
             store, head = PostgresCheckpoints(self.dsn), await conn.head()
             for model in range(self.models):
                 await read_model(conn, store, model).reached(head)
+        return await self.check_rows()
+
+    async def check_rows(self) -> int:
+        """Check that each read model has its events once and in order. Return their number."""
+        written = defaultdict[str, dict[str, list[int]]](lambda: defaultdict(list))
+        async with aio.open_connection(self.url) as conn:
             async for event in conn.read_all(filter=Filter.by_stream("order-")):
                 written[event.type][event.stream].append(event.number)
         handled = defaultdict[int, dict[str, list[int]]](lambda: defaultdict(list))
@@ -157,10 +171,29 @@ def measure(models: int, seconds: float, commands: int = COMMANDS) -> str:
     return f"| {models} | {2 * commands} | {service.application.peak} | {idle} | {figures} |"
 
 
+def measure_combined(models: int, rounds: int, commands: int = 500) -> str:
+    """Return the row that compares `Handlers.all` with a hand-written loop. Each round has this many commands."""
+    with open_service(models) as service:
+        query(service.dsn, SETUP)
+        sides = [service.start_side(side) for side in ("combined", "by-hand")]
+        # The first round warms up.
+        pairs = [[ask([side], str(commands))[0] for side in sides] for _ in range(1 + rounds)][1:]
+        assert asyncio.run(service.check_rows()) == len(sides) * (1 + rounds) * commands
+    costs = " | ".join(f"{1000 * median(seconds) / commands:.2f}" for seconds in zip(*pairs, strict=True))
+    ratios = [combined / by_hand for combined, by_hand in pairs]
+    return f"| {models} | {USERS} | {costs} | {median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f}) |"
+
+
 def _main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.service", description=__doc__)
     parser.add_argument("--seconds", type=float, default=15, help="of the load, and of the idle time")
+    parser.add_argument("--combined", action="store_true", help="compare Handlers.all with a hand-written loop")
     arguments = parser.parse_args()
+    if arguments.combined:
+        print("| read models | concurrent commands | `Handlers.all`, ms per command | hand-written loop, ms | ratio |")
+        print("|--:" * 5 + "|")
+        print(measure_combined(20, rounds=7))
+        return
     print(
         "| read models | concurrent commands | connections, peak | connections, idle | idle processor time of a replica"
         " | processor time per command, ms | commands/s | append to `reached`, median, ms | 99th percentile, ms |"

@@ -20,11 +20,11 @@ from trio_extreme import ALL, Event, Filter, Handlers, NewEvent, PostgresCheckpo
 POOL_SIZE, PARTITIONS = 8, 16
 TYPES = ("Placed", "Paid", "Shipped", "Returned")
 
-_SETUP = """
+SETUP = """
     CREATE TABLE IF NOT EXISTS handled (turn BIGSERIAL, model INTEGER, stream TEXT, number INTEGER);
     CREATE INDEX IF NOT EXISTS by_model ON handled (model)
 """
-_INSERT = "INSERT INTO handled (model, stream, number) VALUES (%s, %s, %s)"
+INSERT = "INSERT INTO handled (model, stream, number) VALUES (%s, %s, %s)"
 
 
 def type_of(model: int) -> str:
@@ -38,7 +38,7 @@ def read_model(conn: aio.Connection, store: PostgresCheckpoints, model: int) -> 
 
     @handlers.otherwise
     async def insert(event: Event, db: aio.PostgresTransaction) -> None:
-        db.defer(_INSERT, [model, event.stream, event.number])
+        db.defer(INSERT, [model, event.stream, event.number])
 
     wanted, partitions = Filter.by_type(type_of(model)), PARTITIONS if model % 2 else None
     return aio.Listener(
@@ -75,7 +75,7 @@ class _Load:
 
 
 async def _main(url: str, dsn: str, models: str, commands: str) -> None:
-    store = PostgresCheckpoints(dsn, setup=_SETUP, pool_size=POOL_SIZE)
+    store = PostgresCheckpoints(dsn, setup=SETUP, pool_size=POOL_SIZE)
     async with aio.open_connection(url) as conn:
         listeners = [read_model(conn, store, model) for model in range(int(models))]
         async with aio.run_listeners(*listeners):

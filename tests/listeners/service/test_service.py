@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from benchmarks.service import measure, open_service
+from benchmarks.service import measure, measure_combined, open_service
 
 pytestmark = [pytest.mark.postgres, pytest.mark.long]
 
@@ -40,3 +40,7 @@ def test_the_application_can_always_log_in_and_every_model_is_correct():
 
 def test_the_benchmark_runs():
     assert measure(2, 1, commands=5).startswith("| 2 | 10 | ")
+
+
+def test_the_benchmark_of_combined_handlers_runs():
+    assert measure_combined(8, rounds=1, commands=20).startswith("| 8 | 100 | ")
