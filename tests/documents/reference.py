@@ -106,7 +106,7 @@ NoStream
 Fields are keyword arguments; those that servers require are filled in. `command=Command.…` is needed where a message
 serves several commands. [proto/messages.proto](../../proto/messages.proto) has the types of the fields, and [the
 protocol](../internals/protocol.md#21-commands) says which commands `execute` sends. `Command` and
-`OperationResult` are enums.
+`OperationResult` are enums. Write an event id as `uuid.bytes_le`: with `uuid.bytes`, readers see a different id.
 """
 
 

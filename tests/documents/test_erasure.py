@@ -210,6 +210,16 @@ async def test_a_listener_that_is_not_told_keeps_the_row_until_a_rebuild(source,
         assert await library.rebuild() == KEPT
 
 
+@pytest.mark.parametrize("database", [("sqlite", None, "26.1")], indirect=True)
+async def test_a_listener_to_an_index_keeps_the_row_until_a_rebuild_after_the_scavenge(database):
+    async with open_library(Source(ALL, Filter.by_index("$idx-all"), ON_ALL), database) as library:
+        assert await library.register() == PEOPLE
+        assert await library.erase() == PEOPLE
+        assert await library.rebuild() == PEOPLE
+        await library.scavenge()
+        assert await library.rebuild() == KEPT
+
+
 async def test_a_link_to_an_event_that_has_only_expired_keeps_the_row(tmp_path):
     handlers = handlers_of(ON_CATEGORY, "?")
     async with open_scratch_db(SqliteCheckpoints(tmp_path / "library.db", setup=SETUP)) as db:
