@@ -3,6 +3,7 @@
 import inspect
 import re
 from contextlib import suppress
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import NamedTuple
 
@@ -181,6 +182,10 @@ USES = {
     ],
     "last_number": [lambda conn: conn.last_number("s")],
     "head": [lambda conn: conn.head()],
+    "place_at": [
+        lambda conn: conn.place_at("s", datetime(2025, 1, 6, tzinfo=UTC)),
+        lambda conn: conn.place_at("$all", datetime(2025, 1, 6, tzinfo=UTC)),
+    ],
     "subscribe": [lambda conn: follow(conn.subscribe("s")), lambda conn: follow(conn.subscribe("s", start=END))],
     "subscribe_all": [
         lambda conn: follow(conn.subscribe_all()),

@@ -1,6 +1,7 @@
 """A connection on Trio refuses calls from outside its `trio.run`, and goes on working."""
 
 import asyncio
+from datetime import UTC, datetime
 from types import SimpleNamespace
 
 import pytest
@@ -27,6 +28,7 @@ CALLS = {
     "ensure_persistent": lambda it: it.conn.ensure_persistent("people", "other"),
     "read_event": lambda it: it.conn.read_event("people", 0),
     "head": lambda it: it.conn.head(),
+    "place_at": lambda it: it.conn.place_at("people", datetime.now(UTC)),
     "scavenge": lambda it: it.conn.scavenge(),
     "read_stream": lambda it: anext(it.conn.read_stream("people")),
     "read_all": lambda it: anext(it.conn.read_all().pages()),

@@ -119,7 +119,7 @@ def test_methods_with_special_cancellation_document_it():
     assert [name for name in writing + others if "cancel" not in METHODS[name].__doc__.lower()] == []
 
 
-POSITIONAL = {"stream", "events", "appends", "number", "message", "group", "settings", "metadata", "acl", "id"}
+POSITIONAL = {"stream", "events", "appends", "number", "message", "group", "settings", "metadata", "acl", "id", "time"}
 
 
 @pytest.mark.parametrize("name", METHODS)

@@ -1,6 +1,7 @@
 """One use of each method of a connection. Each can be repeated after it was cancelled."""
 
 from contextlib import suppress
+from datetime import UTC, datetime
 from inspect import iscoroutinefunction
 
 import trio
@@ -93,6 +94,11 @@ async def last_number(conn):
 
 async def head(conn):
     await conn.head()
+
+
+async def place_at(conn):
+    assert await conn.place_at(PEOPLE, datetime.max.replace(tzinfo=UTC)) == SIZE
+    await conn.place_at("$all", datetime.max.replace(tzinfo=UTC))
 
 
 async def read_stream(conn):

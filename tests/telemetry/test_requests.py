@@ -82,8 +82,8 @@ CALLS = {
 
 async def test_every_call_is_a_span(traced, spans):
     methods = {name for name, method in inspect.getmembers(Connection, inspect.iscoroutinefunction) if name[0] != "_"}
-    # It needs gRPC, and has a test of its own.
-    assert methods - {"append_atomically"} == CALLS.keys()
+    # The first needs gRPC, and has a test of its own. Each read of the second is a span.
+    assert methods - {"append_atomically", "place_at"} == CALLS.keys()
     for method, (name, stream, arguments, options) in CALLS.items():
         # Some need rights that `ops` lacks.
         with suppress(TrioExtremeError):
