@@ -2,7 +2,8 @@
 
 The server is an embedded node in another process, over TCP. The works take turns, and each figure is the median of the
 rounds. The plain loop is the one that programs write by hand: read the stream, decide, append, and start again after a
-conflict. The last three rows have a state that keeps each payment as a dataclass.
+conflict. Three rows have a state that keeps each payment as a dataclass. The last row is processor time: that of the
+first command of a new `Aggregates`, in the worst case of almost `every` events after the snapshot.
 """
 
 from __future__ import annotations
@@ -22,11 +23,13 @@ import trio
 
 from benchmarks.connecting import settings
 from benchmarks.peer import running
-from trio_extreme import Aggregates, Connection, EventTypes, NewEvent, WrongExpectedVersion, open_connection
+from trio_extreme import Aggregates, Connection, EventTypes, NewEvent, Snapshots, WrongExpectedVersion, open_connection
 
 S = TypeVar("S")
 
 SHORT, LONG = 10, 10_000
+HUGE = 200_000
+EVERY = 1000
 CONCURRENT = 100
 _SAMPLES = 40
 """Commands of each kind in a round. Each of the short kind gets a stream of its own, so that it stays short."""
@@ -133,6 +136,7 @@ async def _measure(port: int, rounds: int) -> dict[str, list[float]]:
                 seconds[name].append(await _time(command, stream, CONCURRENT))
                 assert await conn.last_number(stream) == SHORT + CONCURRENT - 1
         seconds |= await _measure_large_states(conn, long, rounds)
+        seconds |= await _measure_first_commands(conn, rounds)
     return seconds
 
 
@@ -152,6 +156,23 @@ async def _measure_large_states(conn: Connection, stream: str, rounds: int) -> d
     return seconds
 
 
+async def _measure_first_commands(conn: Connection, rounds: int) -> dict[str, list[float]]:
+    kind = partial(Aggregates, conn, EventTypes(_Deposited), initial=Decimal, evolve=_add)
+    ways = {"snapshot": Snapshots("balance", Decimal, version=1, every=EVERY), "no snapshot": None}
+    # The commands of the rounds append some of the events after the snapshot.
+    later = max(0, EVERY - 1 - len(ways) * rounds)
+    stream = await _new_stream(conn, HUGE - later)
+    await _deposit(kind(snapshots=ways["snapshot"]), stream)
+    await conn.append(stream, [NewEvent.of(_ONE) for _ in range(later)])
+    seconds: dict[str, list[float]] = defaultdict(list)
+    for _ in range(rounds):
+        for name, snapshots in ways.items():
+            began = time.process_time()
+            await _deposit(kind(snapshots=snapshots), stream)
+            seconds[name].append(time.process_time() - began)
+    return seconds
+
+
 def _main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.commands", description=__doc__)
     parser.add_argument("--rounds", type=int, default=5, help="the median of this many counts (default %(default)s)")
@@ -165,6 +186,7 @@ def _main() -> None:
         (f"a command with {LONG:,} payments in its state", "large", "the plain loop", "large loop"),
         ("the same with the cache", "large cached", "the plain loop", "large loop"),
         ("the same with the cache and `immutable=True`", "immutable", "the plain loop", "large loop"),
+        (f"the first command on {HUGE:,} events, with a snapshot", "snapshot", "one without", "no snapshot"),
     ):
         ratios = [a / b for a, b in zip(seconds[ours], seconds[theirs], strict=True)]
         first, second = (f"{1000 * median(seconds[name]):,.1f}" for name in (ours, theirs))

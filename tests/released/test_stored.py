@@ -6,6 +6,7 @@ import sqlite3
 import subprocess
 import time
 from contextlib import closing
+from decimal import Decimal
 from functools import partial
 
 import pytest
@@ -24,6 +25,7 @@ from tests.released.write import (
     PARTITIONED,
     STORED,
     TIMEOUT,
+    Statement,
     cut_over,
     deposit,
     id_of,
@@ -34,6 +36,8 @@ from tests.released.write import (
     run_listeners,
     run_partitions,
     running_with_dead_letters,
+    statements_on,
+    store_snapshot,
 )
 from tests.support.postgres import dsn, find_programs, postgres, query
 from trio_extreme import (
@@ -197,6 +201,22 @@ async def test_a_command_is_recognised_by_its_cause(folder):
     async with opened(folder / "commands.db", "26.1") as (_, conn):
         results = await react(conn, 500)
     assert [(result.is_repeat, [event.amount for event in result.events]) for result in results] == [(True, [7])] * 4
+
+
+WITHOUT_SNAPSHOTS = ["fffb429", "4c35b40", "74bb5c2", "37aee61", "0630b88", "0a0de43", "957e5fc", "fd9d9f4"]
+
+
+@pytest.mark.parametrize("commit", [*(commit for commit in COMMITS if commit not in WITHOUT_SNAPSHOTS), "unreleased"])
+async def test_a_command_starts_from_a_snapshot(commit, tmp_path):
+    if commit == "unreleased":
+        await store_snapshot(tmp_path)
+    else:
+        (tmp_path / "snapshots.db").write_bytes(gzip.decompress((STORED / commit / "snapshots.db.gz").read_bytes()))
+    applied = []
+    async with opened(tmp_path / "snapshots.db", "26.1") as (_, conn):
+        result = await statements_on(conn, applied).decide("account-1", lambda _: [], id="2")
+    assert result.state == Statement({0: Decimal("0.25"), 1: Decimal("0.5"), 2: Decimal("0.75")})
+    assert (result.is_repeat, applied) == (True, [3])
 
 
 # --- checkpoints

@@ -13,6 +13,7 @@ import subprocess
 import sys
 from contextlib import asynccontextmanager, closing
 from dataclasses import dataclass
+from decimal import Decimal
 from functools import partial
 from operator import attrgetter
 from pathlib import Path
@@ -308,6 +309,31 @@ def accounts_on(conn):
     return trio_extreme.Aggregates(conn, types, initial=int, evolve=lambda balance, event: balance + event.amount)
 
 
+@dataclass
+class Statement:
+    deposits: dict[int, Decimal]
+
+
+def statements_on(conn, applied):
+    """Return an `Aggregates` with snapshots. `applied` gets the amount of each event that `evolve` is called with."""
+
+    def evolve(statement, event):
+        applied.append(event.amount)
+        statement.deposits[len(statement.deposits)] = Decimal(event.amount) / 4
+        return statement
+
+    snapshots = trio_extreme.Snapshots("statement", Statement, version=3, every=2)
+    types = trio_extreme.EventTypes(Deposited)
+    return trio_extreme.Aggregates(conn, types, initial=lambda: Statement({}), evolve=evolve, snapshots=snapshots)
+
+
+async def store_snapshot(folder):
+    """Store a snapshot of two events, and one event after it."""
+    async with opened(folder / "snapshots.db", "26.1") as (_, conn):
+        for amount in (1, 2, 3):
+            await statements_on(conn, []).decide("account-1", lambda _, n=amount: [Deposited(n)], id=str(amount))
+
+
 async def deposit(conn, amount):
     """Send a command that always has the same id."""
     return await accounts_on(conn).decide("account-1", lambda _: [Deposited(amount), Deposited(1)], id="request-1")
@@ -328,6 +354,8 @@ async def write(folder):
             await deposit(conn, 30)
             if is_since_0_4:
                 await react(conn, 7)
+    if hasattr(trio_extreme, "Snapshots"):
+        await store_snapshot(folder)
     async with opened(folder / "source.db", "4.1.1") as (node, conn):
         await fill(node, conn)
         await run_listeners(conn, FileCheckpoints(folder / "checkpoints.json"))
