@@ -27,12 +27,20 @@ from tests.released.public import public_tests
 DIFFERENCES = Path(__file__).with_name("differences")
 
 
-def last_release():
-    command = ["git", "rev-list", "--topo-order", "--max-count=1", *COMMITS]
-    found = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
-    if found.returncode:
+def record_of(commit):
+    """Return the record of a release's interface. Only git has those before the newest."""
+    path = f"tests/interface/released/{commit}.json"
+    if (ROOT / path).exists():
+        return json.loads((ROOT / path).read_text())
+    removal = git("log", "--max-count=1", "--format=%H", "--diff-filter=D", "--no-renames", "--", path).strip()
+    return json.loads(git("show", f"{removal}^:{path}"))
+
+
+def git(*arguments):
+    done = subprocess.run(["git", *arguments], cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)  # noqa: S607 - the user's git
+    if done.returncode or not done.stdout:
         sys.exit("cannot read the released commits from git; in a shallow clone, run `git fetch --unshallow`")
-    return next(commit for commit in COMMITS if found.stdout.startswith(commit))
+    return done.stdout
 
 
 def differences(commit):
@@ -58,8 +66,8 @@ def run(folder, selected, corrected, arguments):
 
 
 def main(arguments):
-    commit = arguments.pop(0) if arguments and arguments[0] in COMMITS else last_release()
-    record = json.loads((ROOT / f"tests/interface/released/{commit}.json").read_text())
+    commit = arguments.pop(0) if arguments and arguments[0] in COMMITS else COMMITS[-1]
+    record = record_of(commit)
     listed = differences(commit)
     corrected = {test: entry["changelog"] for entry in listed["correction"] for test in entry["tests"]}
     with TemporaryDirectory(prefix=f"{commit}-") as name:
