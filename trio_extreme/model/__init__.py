@@ -1,1 +1,1 @@
-"""Plain values: events, positions, settings, filters, metadata. Nothing here does input or output."""
+"""Plain values: events, positions, settings, filters, metadata. Only `certificate_files.py` reads files."""

@@ -1,1 +1,1 @@
-"""Streams, HTTP and nurseries: everything that touches a socket or starts a task, without Event Store's protocol."""
+"""General helpers for sockets, TLS, HTTP, nurseries and long waits. None of them knows Event Store's protocol."""
