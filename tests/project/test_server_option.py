@@ -62,7 +62,8 @@ def check_two_runs(folder, version, *arguments, tls, at_least):
             assert written is None or written <= before
             assert count_passed(url, *arguments) >= at_least
             written = streams_in(url) - before
-        prefixes = [PREFIX.search(stream) for stream in written - {"$persistentSubscriptionConfig"}]
+        shared = {"$persistentSubscriptionConfig", "$$$persistentSubscriptionConfig"}
+        prefixes = [PREFIX.search(stream) for stream in written - shared]
         assert all(prefixes), {stream for stream in written if not PREFIX.search(stream)}
         # So the tests have used this server, and not a node of their own.
         assert len({prefix[0] for prefix in prefixes}) > 0.8 * at_least
