@@ -4,7 +4,7 @@ import pytest
 
 from tests.behaviours.consuming import read_numbers
 from tests.support.helpers import new_events
-from tests.support.server import unique
+from tests.support.server import unique, wait_for_recreation
 from trio_extreme import ANY, NO_STREAM, STREAM_EXISTS, NewEvent, WrongExpectedVersion
 
 
@@ -19,6 +19,7 @@ async def test_numbers_start_at_zero_and_continue(conn):
 async def test_numbers_continue_in_a_soft_deleted_stream(conn, soft_deleted):
     result = await conn.append(unique("people"), new_events(2))
     assert (result.first, result.last) == (3, 4)
+    await wait_for_recreation()
     assert await read_numbers(conn) == [3, 4]
 
 

@@ -9,7 +9,7 @@ import trio.testing
 
 from tests.behaviours.consuming import connected, read_numbers, take_until_caught_up
 from tests.support.helpers import new_events
-from tests.support.server import unique
+from tests.support.server import unique, wait_for_recreation
 from trio_extreme import (
     ANY,
     END,
@@ -105,6 +105,7 @@ async def test_a_soft_delete_drops_the_metadata(conn, version):
     assert stored == StreamMetadata(truncate_before=2**31 - 1 if version.startswith("3.") else 2**63 - 1)
     # New metadata brings the stream back. Its old events stay hidden.
     await conn.update_metadata(unique("persona"), truncate_before=None, max_count=5)
+    await wait_for_recreation()
     stored = await conn.get_metadata(unique("persona"))
     assert (stored.max_count, stored.truncate_before) == (5, 2)
     assert await read_numbers(conn, unique("persona")) == []

@@ -38,6 +38,11 @@ def promptly(seconds=0.01):
         yield
 
 
+async def wait_for_recreation():
+    """Give a real server the time to recreate a soft-deleted stream. Until then, its events and metadata are stale."""
+    await trio.sleep(1 if is_real() else 0)
+
+
 async def run_with_timeout(test):
     with trio.fail_after(TIMEOUT):
         await test()
