@@ -192,6 +192,23 @@ def test_settings_are_stored_in_the_format_of_real_servers(server):
         assert getattr(group.settings, field) == getattr(expected, field)
 
 
+@pytest.mark.parametrize(("version", "shown"), [("4.1.1", [0, 1, 2]), ("5.0", [1, 2]), ("23.10", [1, 2])])
+def test_only_the_last_two_lists_of_groups_are_shown_from_5_0_on(server, shown):
+    for name in "abc":
+        create_group(server, subscription_group_name=name)
+    page = server.ask(Command.READ_STREAM_EVENTS_FORWARD, read_stream(CONFIGURATION))
+    assert [event.event.event_number for event in page.events] == shown
+    limits = [record.event.data for record in server.service.store.records(f"$${CONFIGURATION}")]
+    assert limits == ([] if 0 in shown else [b'{"$maxCount":2}'])
+
+
+@pytest.mark.parametrize(("version", "is_deleted"), [("4.1.1", True), ("5.0", True), ("23.10", False)])
+def test_the_streams_of_a_deleted_group_are_deleted_even_if_they_never_existed(server, is_deleted):
+    create_group(server)
+    assert server.ask(DELETE, delete_group()).result == 0
+    assert [server.service.store.is_soft_deleted(stream) for stream in (CHECKPOINTS, PARKED)] == [is_deleted] * 2
+
+
 INVALID_CONFIGURATIONS = [
     *(b"", b"\xff", b"[]", b"{}", b'{"entries":1}', b'{"entries":[1]}', b'{"entries":[{"stream":7}]}', b"[" * 100_000),
     b'{"entries":[{"stream":"s","group":"g","namedConsumerStrategy":"Random"}]}',
