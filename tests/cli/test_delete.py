@@ -94,3 +94,17 @@ def test_the_question_says_if_the_events_cannot_be_read(cli, server):
     result = run_on_terminal("delete people", typed="y\n")
     assert "you may not read its events.\r\nSoftly" in result.out
     assert result.code == 0
+
+
+@pytest.mark.parametrize("stream", ["people", "nobody"])
+@pytest.mark.parametrize("is_appended", [False, True])
+def test_a_hard_delete_of_a_stream_without_events_spares_new_ones(cli, server, stream, is_appended):
+    server.delete("people", hard=False)
+    with InThread("delete --hard", stream, terminal=True) as command:
+        assert "0 events" in command.wait_for("[y/N]: ")
+        if is_appended:
+            server.append(stream, NewEvent("born"))
+        command.type("y\n")
+        code = command.finish().code
+    left = cli("read", stream)
+    assert (code, len(left.lines), "for ever" in left.err) == ((5, 1, False) if is_appended else (0, 0, True))

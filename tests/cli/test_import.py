@@ -118,6 +118,17 @@ def test_a_repeated_id_is_imported_once(cli):
     assert read_data() == "01234"
 
 
+@pytest.mark.parametrize("number", [0, 1])
+@pytest.mark.parametrize("batch", [1, 100])
+def test_events_of_two_streams_that_share_an_id_are_both_merged(cli, number, batch):
+    shared = {"id": str(uuid4()), "type": "transferred"}
+    debit = json.dumps(shared | {"stream": "debits", "number": 0, "data": 1}) + "\n"
+    credit = json.dumps(shared | {"stream": "credits", "number": number, "data": 2}) + "\n"
+    for _ in range(2):
+        assert cli("import --stream ledger --batch", batch, stdin=debit + credit + debit).code == 0
+        assert read_data("ledger") == "12"
+
+
 @pytest.mark.parametrize("command", ["import", "append s"])
 def test_large_events_go_in_appends_that_a_grpc_server_accepts(cli, start_server, command):
     """Together they have just 1 MiB of data, which is too much with their types and ids."""

@@ -289,6 +289,7 @@ def test_a_signal_ends_a_command_quietly(server, line, signum, code):
 
 TWO_SIGNALS = """
 import os, signal, trio
+from trio_extreme.cli.shared.closed_pipe import ClosedPipe
 from trio_extreme.cli.shared.running import run
 
 async def stubborn():
@@ -300,7 +301,7 @@ async def stubborn():
             os.kill(os.getpid(), signal.SIGINT)
             await trio.sleep_forever()
 
-run(stubborn)
+run(stubborn, ClosedPipe.FAIL)
 """
 
 

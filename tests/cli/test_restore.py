@@ -1,6 +1,7 @@
 """`export '$all'` with `import --restore` and `translate`, and what plain `import` makes of a backup."""
 
 import json
+import shlex
 import time
 from datetime import timedelta
 from uuid import uuid4
@@ -86,6 +87,21 @@ def test_an_export_of_format_1_is_restored(admin, server, other, tmp_path):
     other.append("empty", NewEvent("new"))
     assert [numbers(other, stream) for stream in ("cut", "empty")] == [[2], [3]]
     admin("translate", backup, other.admin_url, "C:0/P:0@$all").assert_fails(1, "the export has no positions")
+
+
+def test_a_restore_invents_no_stream_that_had_only_metadata(admin, server, other):
+    truncate(server, "planned", 5000)
+    assert admin("import --restore --url", other.admin_url, stdin=admin("export $all").out).code == 0
+    assert other.call(lambda conn: conn.get_metadata("planned")).truncate_before == 5000
+    assert admin("append planned Created --expected no-stream --url", other.admin_url).json()["first"] == 0
+
+
+def test_translate_reads_a_backup_whose_path_looks_like_a_connection_string(admin, server, other, tmp_path):
+    server.append("people", *numbered(1))
+    backup = tmp_path / "date=2026-12-31.jsonl"
+    backup.write_text(admin("export $all").out, "utf-8")
+    assert admin("import --restore --url", other.admin_url, backup).code == 0
+    assert admin("translate", backup, other.admin_url, "0@people").json()["checkpoint"] == "0@people"
 
 
 def test_a_backup_has_what_was_hidden_only_while_it_was_made(admin, server, other, monkeypatch):
@@ -216,6 +232,34 @@ def test_an_import_keeps_the_truncation_of_a_stream_that_keeps_its_numbers(admin
     truncate(server, "s", 3)
     admin("import --url", other.admin_url, stdin=admin("export $all").out)
     assert numbers(other, "s") == [3, 4]
+
+
+def test_an_import_deletes_no_stream_that_has_events(admin, server, other):
+    # More than other notices name, and one that looks like an option.
+    carts = ["-cart", *(f"cart-{number:02}" for number in range(11))]
+    for stream in (*carts, "unused"):
+        server.append(stream, *numbered(1))
+        server.delete(stream, hard=False)
+    for stream in carts:
+        other.append(stream, *numbered(2))
+    other.call(lambda conn: conn.update_metadata("cart-00", max_count=5))
+    result = admin("import --url", other.admin_url, stdin=admin("export $all").out)
+    assert result.values("stream") == [("$$unused",)]
+    assert [numbers(other, stream) for stream in carts] == [[0, 1]] * len(carts)
+    assert other.call(lambda conn: conn.get_metadata("cart-00")) == StreamMetadata(max_count=5)
+    commands = result.err.partition("deletes 12 streams with events on this server")[2].splitlines()[1:]
+    assert len(commands) == len(carts)
+    for stream, command in zip(carts, commands, strict=True):
+        words = shlex.split(command)
+        assert (words[:2], stream in words) == (["trio-extreme", "delete"], True)
+
+
+@pytest.mark.parametrize("last", [{"stream": "cart"}, {"stream": "$$cart", "type": "$metadata", "data": {}}])
+def test_an_import_suggests_no_deletion_of_a_stream_that_the_input_recreates(admin, server, last):
+    server.append("cart", *numbered(1))
+    deletion = {"stream": "$$cart", "type": "$metadata", "data": {"$tb": 2**63 - 1}}
+    text = "\n".join(json.dumps({"id": str(uuid4()), "type": "x"} | line) for line in (deletion, last))
+    assert admin("import", stdin=text).err == "1 event imported\n"
 
 
 @pytest.mark.parametrize("options", ["--batch 2", "--restore"])

@@ -6,6 +6,7 @@ import click
 
 from trio_extreme.admin.admin import open_admin
 from trio_extreme.browsing import make_page, serve_page
+from trio_extreme.cli.shared.closed_pipe import ClosedPipe
 from trio_extreme.cli.shared.database import Database, database_options
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.cli.shared.output import notice
@@ -24,7 +25,7 @@ _EPILOG = """\
     "--port", type=click.IntRange(0, 65_535), default=0, help="The local port of the page; 0 takes a free one."
 )
 @database_options
-@url_argument
+@url_argument(ClosedPipe.FAIL)
 async def browse(target: Target, *, port: int, database: Database | None) -> None:
     """Show streams, events, groups, projections and a chart on a page at this machine, until Ctrl-C.
 

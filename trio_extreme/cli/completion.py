@@ -7,6 +7,7 @@ from functools import partial
 import click
 from click.shell_completion import ShellComplete, get_completion_class
 
+from trio_extreme.cli.shared.closed_pipe import ClosedPipe
 from trio_extreme.cli.shared.output import write
 from trio_extreme.cli.shared.running import run
 
@@ -30,4 +31,4 @@ def completion(context: click.Context, *, shell: str) -> int:
     variable = f"_{name}_COMPLETE".replace("-", "_").upper()
     # The method for bash starts a bash to ask for its version, which need not be on this machine.
     script = ShellComplete.source(kind(root.command, {}, name, variable))
-    return run(partial(write, script.encode()))
+    return run(partial(write, script.encode()), ClosedPipe.SUCCEED)

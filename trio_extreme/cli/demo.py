@@ -9,6 +9,7 @@ from functools import partial
 import click
 import trio
 
+from trio_extreme.cli.shared.closed_pipe import ClosedPipe
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.cli.shared.log import library_warnings
 from trio_extreme.cli.shared.options import json_option
@@ -59,7 +60,7 @@ def demo(*, repo: str, count: int | None, version: str, settings: Settings | Non
     demo makes up some commits.
     """
     target = find_target(settings) if settings else None
-    return run(partial(_demo, repo, count, version, target), target)
+    return run(partial(_demo, repo, count, version, target), ClosedPipe.FINISH, target)
 
 
 async def _demo(repo: str, count: int | None, version: str, target: Target | None) -> None:

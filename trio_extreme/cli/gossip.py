@@ -6,6 +6,7 @@ from random import Random
 
 import click
 
+from trio_extreme.cli.shared.closed_pipe import ClosedPipe
 from trio_extreme.cli.shared.errors import NO_CONNECTION, CommandFailed
 from trio_extreme.cli.shared.options import json_option
 from trio_extreme.cli.shared.output import notice, wants_json, write_result, write_text
@@ -29,7 +30,7 @@ _EPILOG = """\
 
 @click.command(epilog=_EPILOG)
 @json_option
-@url_argument
+@url_argument(ClosedPipe.SUCCEED)
 async def gossip(target: Target) -> None:
     """Ask every node in the URL for the nodes of its cluster, and print what each says.
 

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from contextlib import suppress
 from itertools import chain
 from typing import Any
 
 import click
 
+from trio_extreme.cli.shared.closed_pipe import ClosedPipe
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.cli.shared.event_json import created_text, dump, parked_keys, to_line
 from trio_extreme.cli.shared.options import json_option, parse_stream, stream_argument
@@ -46,7 +48,7 @@ def _parse_numbers(text: str) -> range:
 @click.option("--show", type=click.IntRange(min=0), metavar="N", help="Print all of the event behind link N.")
 @click.option("--to", type=parse_stream, metavar="TARGET", help="The stream to which replay appends.")
 @json_option
-@url_option
+@url_option(ClosedPipe.FAIL)
 async def parked(
     target: Target, *, stream: str, action: str | None, numbers: tuple[range, ...], show: int | None, to: str | None
 ) -> None:
@@ -69,10 +71,13 @@ async def parked(
     async with connect(target) as conn:
         if to is not None:
             await _replay(conn, stream, to, chain.from_iterable(numbers))
-        elif show is not None:
-            await _show(await conn.read_event(stream, show, require_master=True))
-        else:
-            await _list(conn, stream)
+            return
+        # Unlike a replay, these only print.
+        with suppress(BrokenPipeError):
+            if show is not None:
+                await _show(await conn.read_event(stream, show, require_master=True))
+            else:
+                await _list(conn, stream)
 
 
 async def _list(conn: Connection, stream: str) -> None:

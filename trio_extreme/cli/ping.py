@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 import trio
 
+from trio_extreme.cli.shared.closed_pipe import ClosedPipe
 from trio_extreme.cli.shared.options import json_option
 from trio_extreme.cli.shared.output import write_result
 from trio_extreme.cli.shared.target import Target, connect
@@ -21,7 +22,7 @@ _EPILOG = """\
 @click.option("--count", type=click.IntRange(1), default=1, help="How often.")
 @click.option("--interval", type=click.FloatRange(0), default=1.0, help="Seconds between pings.")
 @json_option
-@url_argument
+@url_argument(ClosedPipe.SUCCEED)
 async def ping(target: Target, *, count: int, interval: float) -> None:
     """Connect as the user in the URL, send pings, and print how long each took."""
     async with connect(target) as conn:

@@ -6,6 +6,7 @@ from typing import Any
 
 import click
 
+from trio_extreme.cli.shared.closed_pipe import ClosedPipe
 from trio_extreme.cli.shared.event_output import FORMAT_KEYS, JSON_KEYS, EventPrinter, print_options
 from trio_extreme.cli.shared.filter_options import exclude_system_option, filter_options, make_filter, regex_explained
 from trio_extreme.cli.shared.from_option import check_direction, check_start, find_start, from_option
@@ -23,7 +24,7 @@ from trio_extreme.model.values import ALL
 @filter_options
 @exclude_system_option
 @print_options
-@url_option
+@url_option(ClosedPipe.SUCCEED)
 async def read(
     target: Target,
     *,

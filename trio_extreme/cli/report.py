@@ -12,6 +12,7 @@ from rich import box
 from rich.table import Table
 from rich.text import Text
 
+from trio_extreme.cli.shared.closed_pipe import ClosedPipe
 from trio_extreme.cli.shared.event_json import created_text, dump
 from trio_extreme.cli.shared.event_output import terminal_console
 from trio_extreme.cli.shared.options import json_option
@@ -56,7 +57,7 @@ class _Row:
 @click.option("--top", type=click.IntRange(min=1), metavar="N", help="Print only the first N streams in that order.")
 @click.option("--include-system", is_flag=True, help="Include streams whose names begin with $.")
 @json_option
-@url_option
+@url_option(ClosedPipe.SUCCEED)
 async def report(target: Target, *, sort: str, top: int | None, include_system: bool) -> None:
     """List the streams of the log with their number of events, their size, and when they were last written.
 

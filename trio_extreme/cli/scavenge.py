@@ -11,6 +11,7 @@ import trio
 
 from trio_extreme.cli.moving.scavenge_status import Pages
 from trio_extreme.cli.moving.scavenging import PATIENCE, scavenge_node
+from trio_extreme.cli.shared.closed_pipe import ClosedPipe
 from trio_extreme.cli.shared.errors import NO_CONNECTION, NOT_ALLOWED, CommandFailed
 from trio_extreme.cli.shared.explaining import explain
 from trio_extreme.cli.shared.options import json_option
@@ -54,7 +55,7 @@ can be negative).
 
 @click.command(epilog=_EPILOG)
 @json_option
-@url_option
+@url_option(ClosedPipe.FINISH)
 async def scavenge(target: Target) -> None:
     """Permanently remove deleted, truncated and expired events from the log, and wait until the server has finished.
 

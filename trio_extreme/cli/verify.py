@@ -7,6 +7,7 @@ from functools import partial
 import click
 
 from trio_extreme.cli.moving.backups import UNKNOWN, verify_backup
+from trio_extreme.cli.shared.closed_pipe import ClosedPipe
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.cli.shared.options import json_option
 from trio_extreme.cli.shared.output import counted, notice, report_change
@@ -31,7 +32,7 @@ def verify(*, file: str | None) -> int:
     The command needs no server and writes no file. The exit code is 0 only if the backup is complete and unchanged. The
     command also prints the time of the newest event. The backup was made at that time, or later if the server was idle.
     """
-    return run(partial(_verify, file))
+    return run(partial(_verify, file), ClosedPipe.FINISH)
 
 
 async def _verify(file: str | None) -> None:

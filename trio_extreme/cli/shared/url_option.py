@@ -6,16 +6,19 @@ import os
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial, wraps
-from typing import Any
+from typing import Any, TypeAlias
 
 import click
 
-from trio_extreme.cli.shared.options import as_bad_parameter, json_option
+from trio_extreme.cli.shared.closed_pipe import ClosedPipe
+from trio_extreme.cli.shared.options import Decorator, as_bad_parameter, combine, json_option
 from trio_extreme.cli.shared.output import is_given, stderr_is_terminal
 from trio_extreme.cli.shared.running import run
 from trio_extreme.cli.shared.target import FIRST_ATTEMPTS, PASSWORD, Target, connect_web
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.settings import Settings
+
+_AsyncCommand: TypeAlias = Callable[..., Awaitable[None]]
 
 WEB_EPILOG = """
 \b
@@ -33,42 +36,51 @@ def parse_url(text: str) -> Settings:
     return settings
 
 
-def url_option(command: Callable[..., Awaitable[None]]) -> Callable[..., int]:
+_url_option = click.option(
+    "--url",
+    "settings",
+    type=parse_url,
+    metavar="URL",
+    envvar="TRIO_EXTREME_URL",
+    default="eventstore://localhost:1113",
+    show_envvar=True,
+    help="The server, such as eventstore://admin@host:1113. The password comes from TRIO_EXTREME_PASSWORD, or you"
+    " are asked for it. In an eventstore:// URL, settings of the library can follow a '?'.",
+)
+
+
+def url_option(closed_pipe: ClosedPipe) -> Callable[[_AsyncCommand], Callable[..., int]]:
     """`--url`, for every command that needs a server. The command runs in Trio, and gets the server as `target`."""
 
-    @click.option(
-        "--url",
-        "settings",
-        type=parse_url,
-        metavar="URL",
-        envvar="TRIO_EXTREME_URL",
-        default="eventstore://localhost:1113",
-        show_envvar=True,
-        help="The server, such as eventstore://admin@host:1113. The password comes from TRIO_EXTREME_PASSWORD, or you"
-        " are asked for it. In an eventstore:// URL, settings of the library can follow a '?'.",
-    )
-    @wraps(command)
-    def run_command(*, settings: Settings, subject: Settings | None = None, **options: Any) -> int:
-        target = find_target(subject or settings, options.get("stream") or "")
-        return run(partial(command, target, **options), target)
+    def decorate(command: _AsyncCommand) -> Callable[..., int]:
+        @_url_option
+        @wraps(command)
+        def run_command(*, settings: Settings, subject: Settings | None = None, **options: Any) -> int:
+            target = find_target(subject or settings, options.get("stream") or "")
+            return run(partial(command, target, **options), closed_pipe, target)
 
-    return run_command
+        return run_command
+
+    return decorate
 
 
-def url_argument(command: Callable[..., Awaitable[None]]) -> Callable[..., int]:
+def url_argument(closed_pipe: ClosedPipe) -> Decorator:
     """`[URL]`, for commands that examine a server; `--url` works too."""
-    return click.argument("subject", type=parse_url, required=False, metavar="[URL]")(url_option(command))
+    return combine(click.argument("subject", type=parse_url, required=False, metavar="[URL]"), url_option(closed_pipe))
 
 
-def admin_options(command: Callable[..., Awaitable[None]]) -> Callable[..., int]:
+def admin_options(closed_pipe: ClosedPipe) -> Decorator:
     """`--json` and `--url`, for commands that use only the web interface. The command gets an `Admin`."""
+    return combine(json_option, url_option(closed_pipe), _pass_admin)
 
+
+def _pass_admin(command: _AsyncCommand) -> _AsyncCommand:
     @wraps(command)
     async def with_admin(target: Target, **options: Any) -> None:
         async with connect_web(target) as admin:
             await command(admin, **options)
 
-    return json_option(url_option(with_admin))
+    return with_admin
 
 
 def find_target(settings: Settings, stream: str = "", variable: str = PASSWORD) -> Target:
