@@ -20,6 +20,7 @@ from trio_extreme import (
     blocking,
 )
 from trio_extreme.client.transaction import Transaction
+from trio_extreme.faces import on_threads
 from trio_extreme.telemetry import instrument
 
 __all__ = ["spans"]
@@ -110,9 +111,12 @@ def skipping_listener(module, kind, conn, handle):
 
 
 @pytest.mark.parametrize("kind", ["group", "checkpoints"])
-def test_a_cancelled_blocking_listener_skips_no_event(settings, caplog, kind):
+def test_a_cancelled_blocking_listener_skips_no_event(settings, caplog, monkeypatch, kind):
     write(settings, 1, group=True)
     scope = blocking.CancelScope()
+    serve = on_threads._serve
+    # Trio's thread gets time to act on the handler's error before this thread continues.
+    monkeypatch.setattr(on_threads, "_serve", lambda callback: (serve(callback), time.sleep(0.1)))
 
     def handle(_):
         try:
