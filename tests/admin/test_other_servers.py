@@ -1,5 +1,7 @@
 """A change reaches the server that the settings name, although another one listens on the default port."""
 
+from unittest.mock import AsyncMock
+
 import pytest
 import trio.testing
 
@@ -133,8 +135,9 @@ async def test_what_grpc_cannot_do_is_done_at_the_default_port_of_the_same_serve
     assert await has_projection(node)
 
 
-@pytest.mark.parametrize("version", ["20.10"])
-async def test_an_old_server_stops_its_own_projection(node, other):
+async def test_a_server_before_21_10_stops_its_own_projection(node, other, monkeypatch):
+    # The node lists its methods in every version, and `Admin` prefers the web interface only if it does not.
+    monkeypatch.setattr("trio_extreme.admin.grpc.Grpc.lists_its_methods", AsyncMock(return_value=False))
     for each in (node, other):
         async with admin_at(each) as admin:
             await admin.create_projection("p", QUERY)
