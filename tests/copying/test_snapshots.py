@@ -57,12 +57,18 @@ async def test_commands_on_the_target_get_the_state_of_its_events(servers, caplo
 
 
 @pytest.mark.parametrize(
-    "filter", [Filter.exclude_system(), Filter.by_stream(regex="^(?!trio_extreme_snapshot-)")], ids=["type", "stream"]
+    "options",
+    [
+        {"filter": Filter.exclude_system()},
+        {"filter": Filter.by_stream(regex="^(?!trio_extreme_snapshot-)")},
+        {"change": lambda event: None if event.type == "$snapshot" else event},
+    ],
+    ids=["by type", "by stream", "by a function"],
 )
-async def test_a_filter_leaves_the_snapshots_out(servers, caplog, filter):
+async def test_a_copy_can_leave_the_snapshots_out(servers, caplog, options):
     await fill(servers.old, range(5))
-    await servers.cut_over(filter=filter)
-    assert (await servers.differences(filter=filter), await stored_in(servers.new)) == ([], [])
+    await servers.cut_over(**options)
+    assert (await servers.differences(**options), await stored_in(servers.new)) == ([], [])
     job = Jobs(servers.new)
     for applied in (list(range(5)), []):
         await job(every=2).decide("a", deposit())
