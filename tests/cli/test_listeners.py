@@ -155,6 +155,16 @@ def test_a_removal_takes_only_the_rows_of_that_listener_and_others_may_run(cli, 
     assert [name for (name,) in names] == kept
 
 
+@pytest.mark.slow
+def test_a_listener_whose_name_looks_like_a_row_of_another_is_removed(cli, shop):
+    name = "sales:partition:1"
+    shop.server.append("bike-1", NewEvent("Returned"))
+    with shop.running(**{name: {}}) as running:
+        running.settle()
+    assert cli("listeners", *shop.option, "remove", name, "--yes").code == 0
+    assert shop.model.query("SELECT name FROM trio_extreme_checkpoints") == []
+
+
 @pytest.mark.parametrize("sign", ["lock", "status"])
 def test_either_sign_of_life_prevents_the_removal(cli, shop, sign):
     shop.server.append("bike-1", NewEvent("Returned"))

@@ -124,6 +124,16 @@ async def test_a_slow_event_holds_up_only_its_partition_and_every_replica_sees_t
             await shop.check(other)
 
 
+@pytest.mark.parametrize("name", ["sales:partition:1", "sales:moved"])
+async def test_a_listener_whose_name_looks_like_a_row_of_another_finds_its_own_checkpoint(shop, name):
+    for _ in range(2):
+        await shop.write(events=1)
+        listener = shop.listener(name=name)
+        with trio.fail_after(30):
+            async with running(listener):
+                await shop.check(listener)
+
+
 async def test_a_retried_event_holds_neither_a_connection_nor_another_partition(shop):
     async def handle(event, db):
         await record(event, db)
