@@ -6,12 +6,12 @@ from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import pytest
-from pydantic import BaseModel, Field, SecretStr
+from pydantic import AfterValidator, BaseModel, Field, SecretStr
 
 from tests.aggregates.accounts import accounts_on, deposit, warnings_in
 from tests.aggregates.test_snapshots import stored_in
@@ -108,6 +108,12 @@ INEXACT = {
     "a private attribute": (Model, model_with(lambda each: setattr(each, "_private", SECRET)), "class str"),
     "a secret": (SecretStr, SecretStr(SECRET), "class str"),
     "a named zone": (datetime, datetime(2026, 1, 2, tzinfo=ZoneInfo("Europe/Belgrade")), "class ZoneInfo"),
+    "another named zone": (
+        Annotated[datetime, AfterValidator(lambda time: time.astimezone(ZoneInfo("Europe/Paris")))],
+        datetime(2026, 1, 2, tzinfo=ZoneInfo("Europe/Belgrade")),
+        "class ZoneInfo",
+    ),
+    "other digits": (Annotated[Decimal, AfterValidator(Decimal.normalize)], Decimal("1.10"), "class Decimal"),
     "a bounded deque": (deque[int], deque([1], maxlen=2), "class tuple"),
     "not a number": (float, float("nan"), "the declared type rejects the JSON (float_type)"),
     "another type": (int, SECRET, "the declared type rejects the JSON (int_parsing)"),
