@@ -3,10 +3,22 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from datetime import datetime
 from decimal import Decimal
 from typing import assert_type
 
-from trio_extreme import Aggregates, Connection, EventTypes, Snapshots, aio, blocking
+from trio_extreme import (
+    ALL,
+    Aggregates,
+    Connection,
+    EventTypes,
+    Handlers,
+    Listener,
+    MemoryCheckpoints,
+    Snapshots,
+    aio,
+    blocking,
+)
 
 
 @dataclass
@@ -35,6 +47,13 @@ async def on_trio(conn: Connection) -> None:
     accounts = Aggregates(conn, TYPES, initial=Account, evolve=evolve, snapshots=SNAPSHOTS)
     assert_type((await accounts.decide("a", deposit, id="request-1")).state, Account)
     Aggregates(conn, TYPES, initial=Account, evolve=evolve, snapshots=1000)  # type: ignore[arg-type]
+
+
+async def with_read_models(conn: Connection, daily: Handlers, totals: Handlers, since: datetime) -> None:
+    start = await conn.place_at(ALL, since)
+    listener = Listener(conn, ALL, Handlers.all(daily, totals), checkpoints=MemoryCheckpoints(), start=start)
+    accounts = Aggregates(conn, TYPES, initial=Account, evolve=evolve, snapshots=SNAPSHOTS)
+    await listener.reached(await accounts.decide("a", deposit))
 
 
 async def on_asyncio(conn: aio.Connection) -> None:
