@@ -32,7 +32,7 @@ from tests.faces.lockstep import (
 )
 from trio_extreme import Handlers, blocking
 from trio_extreme.faces.cancel_scopes import Cancelled
-from trio_extreme.faces.face import Face
+from trio_extreme.faces.wrappers import Wrapper
 from trio_extreme.listeners.handlers import ignore
 
 REPLACED = ["open_connection", "open_admin", "Aggregates", "Listener", "GroupListener", "FanoutListener"]
@@ -51,7 +51,7 @@ async def run_through(face, test):
     trio.lowlevel.add_instrument(Lockstep())
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("trio_extreme.faces.thread.RealClock", partial(ForeignClock, adapter.token, clock))
-        patch.setattr("trio_extreme.faces.doorbell.time", SimpleNamespace(sleep=stay_awake))
+        patch.setattr("trio_extreme.faces.wakeup_socket.time", SimpleNamespace(sleep=stay_awake))
         for module in [module for name, module in sys.modules.items() if name.startswith("tests.")]:
             for name in REPLACED:
                 if vars(module).get(name) is getattr(trio_extreme, name):
@@ -129,7 +129,7 @@ class Adapter:
         self.workers = {}
 
     def for_test(self, value):
-        return OnTrio(self, value) if isinstance(value, Face) else value
+        return OnTrio(self, value) if isinstance(value, Wrapper) else value
 
     def for_face(self, value, name=None):
         if isinstance(value, OnTrio):

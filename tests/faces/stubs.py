@@ -15,7 +15,7 @@ import trio_extreme
 from trio_extreme.checkpoints import Checkpoints, TransactionalCheckpoints
 from trio_extreme.faces.classes import KINDS
 from trio_extreme.faces.deriving import INTERNAL, reword
-from trio_extreme.faces.face import OnConnection, Root
+from trio_extreme.faces.wrappers import OnConnection, Root
 
 FACES = ("aio", "blocking")
 WRITTEN_BY_USERS = [trio_extreme.Handlers, Checkpoints, TransactionalCheckpoints]

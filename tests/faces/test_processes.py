@@ -43,7 +43,7 @@ def run(settings):
         command = [
             sys.executable,
             # A program that ends without closing gets no warning.
-            *(["-W", "always::ResourceWarning:trio_extreme.faces.keeper"] if program else []),
+            *(["-W", "always::ResourceWarning:trio_extreme.faces.lifecycle"] if program else []),
             *(["-c", program] if program else ["-m", "tests.faces.programs"]),
             name,
             own_url,

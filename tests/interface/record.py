@@ -35,7 +35,7 @@ import click
 from trio_extreme import Settings
 from trio_extreme.cli.root import commands
 from trio_extreme.embedded.faults import Faults, Happening, Lasting
-from trio_extreme.faces.face import Face, OnConnection
+from trio_extreme.faces.wrappers import OnConnection, Wrapper
 from trio_extreme.testing.threaded import EventStoreServer
 
 RELEASED = Path(__file__).with_name("released")
@@ -160,7 +160,7 @@ def describe_class(path, kind):
 
 
 def is_called(kind):
-    if issubclass(kind, Face):
+    if issubclass(kind, Wrapper):
         return issubclass(kind, OnConnection)
     return kind.__name__ not in NOT_CALLED and kind not in UNEXPORTED.values() and not issubclass(kind, Enum)
 

@@ -1,4 +1,12 @@
-"""The session that is in use at the moment, and the way from it to the master."""
+"""Holds a connection's current session, and decides how to reach the leader if another node rejects a request.
+
+`Engine` sets the session after it has connected, and clears it when the session has ended. Requests and subscriptions
+are sent through `CurrentSession`, so they need not track reconnections. After `NotMaster`, `follow_master` can leave
+the session, so that the engine reconnects to the leader. If the leader cannot be reached, it lets the node forward
+writes instead.
+
+No new request is sent in a session that has ended or is being left. The request waits, and the next session sends it.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,11 @@
-"""The one mechanism behind `trio_extreme.aio` and `trio_extreme.blocking`.
+"""The implementation of the asyncio and blocking APIs, `trio_extreme.aio` and `trio_extreme.blocking`.
 
-A face is an object that stands for one of the library's, which lives in Trio's thread. Both faces share their code,
-which is written as coroutines. In the blocking face they never suspend, because its `wait` blocks.
+The library is written for Trio. So each connection of these APIs runs Trio in a background thread, which these files
+call "Trio's thread". The user gets wrappers, which forward each call to the library's objects in that thread.
 
-Start with `classes.py`, which lists the derived classes, and `calls.py`, which carries one call to Trio's thread.
+Both APIs share their code, which is written as coroutines. In the blocking API they never suspend, because its `wait`
+blocks.
+
+Start with `classes.py`, which lists the wrapped classes, and `calls.py`, which carries one call to Trio's thread.
 `on_asyncio.py` and `on_threads.py` wait for a call, and run its callbacks.
 """

@@ -1,6 +1,7 @@
 """`auto_ack` for asyncio tasks and threads: whether the events that a consumer had are acked or retried.
 
-Rule 1: they are acked if their taker was not interrupted meanwhile, or if its `for` statement asks for the next.
+Rule 1: they are acked if the task or thread that took them was not interrupted meanwhile, or if its `for` statement
+asks for the next.
 Rule 2: in doubt they are retried.
 """
 
@@ -14,7 +15,7 @@ from typing import NamedTuple
 
 import trio
 
-from trio_extreme.faces.takers import Caller
+from trio_extreme.faces.callers import Caller
 from trio_extreme.model.events import PersistentEvent
 from trio_extreme.model.groups import NakAction
 from trio_extreme.operations.persistent import Nak
@@ -25,14 +26,14 @@ _LOOP_STEPS = {code for name, code in dis.opmap.items() if name in ("FOR_ITER", 
 
 class _Work(NamedTuple):
     events: Sequence[PersistentEvent]
-    taker: Caller
-    #: The taker's interruptions when it took them.
+    caller: Caller
+    #: The caller's interruptions when it took them.
     before: object
 
     @property
     def is_finished(self) -> bool:
-        taker = self.taker
-        return (taker.key is taker.current() or taker.has_returned) and taker.interruptions() == self.before
+        caller = self.caller
+        return (caller.key is caller.current() or caller.has_returned) and caller.interruptions() == self.before
 
 
 class AutoAck:
@@ -42,7 +43,7 @@ class AutoAck:
         self._name = name
         self._settle = settle
         self._work: _Work | None = None
-        # The last taker, whose interruptions are being counted.
+        # The last caller, whose interruptions are being counted.
         self._watched: Caller | None = None
         self._is_same_loop = False
         # At the end of the block: True if the work on the last events is finished.
@@ -51,16 +52,16 @@ class AutoAck:
     def begin_loop(self) -> None:
         self._is_same_loop = False
 
-    def refuse_second_taker(self) -> None:
+    def refuse_second_caller(self) -> None:
         if self._work is not None:
             raise trio.BusyResourceError(
                 "another task has an event of this subscription, which would be acked; with auto_ack one at a time"
             )
 
-    def begin_work(self, taker: Caller) -> None:
-        """Note that a taker has just got its events."""
-        self._watch(taker)
-        self._work = _Work(taker.events, taker, taker.interruptions())
+    def begin_work(self, caller: Caller) -> None:
+        """Note that a caller has just got its events."""
+        self._watch(caller)
+        self._work = _Work(caller.events, caller, caller.interruptions())
         self._is_same_loop = True
 
     def ask(self, asker: Caller, frame: FrameType | None) -> None:
@@ -68,11 +69,11 @@ class AutoAck:
         work = self._work
         if work is None:
             return
-        is_same_taker = work.taker.key is asker.key
-        if not is_same_taker and not work.taker.has_ended:
-            self.refuse_second_taker()
+        is_same_caller = work.caller.key is asker.key
+        if not is_same_caller and not work.caller.has_ended:
+            self.refuse_second_caller()
         self._work = None
-        if (is_same_taker and self._is_same_loop and _is_for_loop(frame)) or work.is_finished:
+        if (is_same_caller and self._is_same_loop and _is_for_loop(frame)) or work.is_finished:
             self._settle(work.events, None)
             return
         logger.warning(
@@ -94,10 +95,10 @@ class AutoAck:
         if work is not None and self._is_done and error is None:
             self._settle(work.events, None)
 
-    def _watch(self, taker: Caller | None) -> None:
-        if self._watched is not None and self._watched is not taker:
+    def _watch(self, caller: Caller | None) -> None:
+        if self._watched is not None and self._watched is not caller:
             self._watched.stop_watching()
-        self._watched = taker
+        self._watched = caller
 
 
 def _is_for_loop(frame: FrameType | None) -> bool:

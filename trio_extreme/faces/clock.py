@@ -1,4 +1,7 @@
-"""The clock of the faces. It runs on while a test has frozen the date, or else timeouts and retries would stop."""
+"""The clock of the asyncio and blocking APIs. It keeps running while a test has frozen the date.
+
+Otherwise their timeouts and retries would stop.
+"""
 
 from __future__ import annotations
 

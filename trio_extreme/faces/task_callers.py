@@ -1,4 +1,9 @@
-"""asyncio tasks as takers of a group's events."""
+"""Detects whether an asyncio task was cancelled while it worked on an event of a persistent subscription.
+
+`auto_ack.py` asks through the `Caller` interface, because such an event must be retried, not acked. A timeout that the
+program catches leaves no trace on the task. So the task's `cancel` method is replaced with one that counts its calls.
+The original must be restored when the last subscription stops watching the task.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +12,7 @@ from types import FrameType
 from typing import Any
 from weakref import WeakSet
 
-from trio_extreme.faces.takers import Caller
+from trio_extreme.faces.callers import Caller
 
 
 class _CountingCancel:

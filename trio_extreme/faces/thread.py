@@ -27,8 +27,8 @@ from weakref import WeakSet
 import trio
 
 from trio_extreme.faces.clock import RealClock
-from trio_extreme.faces.doorbell import Doorbell
-from trio_extreme.faces.process import Sockets, discard_inherited_workers, find_obstacle
+from trio_extreme.faces.forks_and_greenlets import Sockets, discard_inherited_workers, find_obstacle
+from trio_extreme.faces.wakeup_socket import WakeupSocket
 from trio_extreme.listeners.contexts import run_in
 
 logger = logging.getLogger("trio_extreme.connection")
@@ -46,7 +46,7 @@ class State(Enum):
     ABSENT = auto()
     #: The thread is starting Trio, and will then read the queue.
     STARTING = auto()
-    #: A post rings the doorbell.
+    #: A post wakes the thread through its `WakeupSocket`.
     RUNNING = auto()
     #: The last job has ended. If more is posted, the thread starts a successor.
     ENDING = auto()
@@ -91,8 +91,8 @@ class TrioThread:
         self._serving = threading.Lock()
         self._thread: threading.Thread | None = None
         self._ending: threading.Thread | None = None
-        self._doorbell: Doorbell | None = None
-        self._answering: trio.CancelScope
+        self._wakeup: WakeupSocket | None = None
+        self._dispatching: trio.CancelScope
         self._failure: tuple[str, BaseException | None]
         self._sockets = Sockets()
         self._idle = _Idle()
@@ -121,8 +121,8 @@ class TrioThread:
     def post(self, item: Job | Callable[[], object]) -> None:
         """Have the thread call a function, or start a job, soon."""
         self._posted.append(item)
-        if (doorbell := self._doorbell) is not None:
-            doorbell.ring()
+        if (wakeup := self._wakeup) is not None:
+            wakeup.wake()
         elif self.state is State.ABSENT:
             self._start()
         elif self.state is State.FAILED:
@@ -145,7 +145,7 @@ class TrioThread:
         if self._process != os.getpid():
             self._sockets.close()
             self.state = State.INHERITED
-            self._doorbell = None
+            self._wakeup = None
             self._thread = None
             self._ending = None
 
@@ -169,7 +169,7 @@ class TrioThread:
     def _fail(self, message: str, cause: BaseException | None) -> None:
         self._failure = message, cause
         self.state = State.FAILED
-        self._doorbell = None
+        self._wakeup = None
         self._fail_jobs()
 
     def _fail_jobs(self) -> None:
@@ -196,9 +196,9 @@ class TrioThread:
         try:
             if refusal is None:
                 discard_inherited_workers()
-            with closing(Doorbell()) as doorbell:
-                self._sockets.opened.update(doorbell.sockets)
-                trio.run(self._serve, doorbell, clock=RealClock())
+            with closing(WakeupSocket()) as wakeup:
+                self._sockets.opened.update(wakeup.sockets)
+                trio.run(self._serve, wakeup, clock=RealClock())
         except BaseException as error:  # noqa: ASYNC103, BLE001 - the callers raise it
             self._sockets.close()
             self._note_ending()
@@ -225,27 +225,27 @@ class TrioThread:
             error,
         )
 
-    async def _serve(self, doorbell: Doorbell) -> None:
+    async def _serve(self, wakeup: WakeupSocket) -> None:
         trio.socket.set_custom_socket_factory(self._sockets)
         async with trio.open_nursery() as nursery:
             # If a crash cancels the jobs, they need what is posted in order to end.
-            with trio.CancelScope(shield=True) as self._answering:
+            with trio.CancelScope(shield=True) as self._dispatching:
                 self.state = State.RUNNING
-                self._doorbell = doorbell
+                self._wakeup = wakeup
                 try:
-                    await self._answer(doorbell, nursery)
+                    await self._dispatch(wakeup, nursery)
                 except Exception as error:
                     # The jobs may never end without this task.
                     self._crash(error)
                     raise
 
-    async def _answer(self, doorbell: Doorbell, nursery: trio.Nursery) -> None:
+    async def _dispatch(self, wakeup: WakeupSocket, nursery: trio.Nursery) -> None:
         while True:
             self._call_functions()
             # Trio starts tasks in a random order, so each takes its job only then. Some may find none left.
             for _ in range(len(self._posted)):
                 nursery.start_soon(self._run_next_job)
-            await doorbell.wait()
+            await wakeup.wait()
 
     def _call_functions(self) -> None:
         """Call the functions that were posted before the next job."""
@@ -279,9 +279,9 @@ class TrioThread:
     def _end_if_idle(self) -> None:
         if self.state is State.RUNNING and not self._running and not self._posted:
             self.state = State.ENDING
-            self._doorbell = None
+            self._wakeup = None
             self._note_ending()
-            self._answering.cancel()
+            self._dispatching.cancel()
 
     def _note_ending(self) -> None:
         if self.refusal is None:

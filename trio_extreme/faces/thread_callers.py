@@ -1,4 +1,12 @@
-"""Threads as callers, and as takers of a group's events."""
+"""Detects whether a thread was interrupted while it worked on an event of a persistent subscription.
+
+`auto_ack.py` asks through the `Caller` interface, because such an event must be retried, not acked. A thread of the
+blocking API is interrupted by a cancel scope or by Ctrl-C. To count Ctrl-C, the handler of SIGINT is wrapped. The
+original must be restored when the last subscription stops watching the main thread.
+
+`this_thread` holds the count. `on_threads.py` adds the cancellations to it, and also notes there whether the thread is
+inside a call or a callback.
+"""
 
 from __future__ import annotations
 
@@ -11,11 +19,11 @@ from weakref import WeakSet
 
 from trio.lowlevel import Task
 
-from trio_extreme.faces.takers import Caller
+from trio_extreme.faces.callers import Caller
 
 
 class ThreadState:
-    """The state of one thread in the blocking face."""
+    """The state of one thread in the blocking API."""
 
     def __init__(self) -> None:
         #: True while it is inside a call.

@@ -1,4 +1,14 @@
-"""Forks and greenlets: the two ways in which servers take Trio's thread away."""
+"""Protects Trio's background thread in processes that fork or use greenlets, as those of gunicorn and Celery do.
+
+gevent and eventlet replace real threads, so Trio cannot run. `find_obstacle` detects that, and returns an error message
+with the remedy.
+
+The child of a fork inherits the parent's sockets and Trio's list of worker threads, but not the threads. It must
+neither send on those sockets nor give work to those threads. `Sockets` lets it close the sockets, and
+`discard_inherited_workers` empties the list.
+
+`thread.py` calls all three.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""No code of a user runs in Trio's thread unless a mark says so."""
+"""No code of a user runs in Trio's thread unless threading_rules.py says so."""
 
 import inspect
 from collections import abc
@@ -10,8 +10,8 @@ import trio
 from trio_extreme import Checkpoints
 from trio_extreme.faces.classes import KINDS
 from trio_extreme.faces.deriving import public_members
-from trio_extreme.faces.face import OnConnection
-from trio_extreme.faces.marks import FACTORIES, PARAMETERS, POSTED, Parameter
+from trio_extreme.faces.threading_rules import FACTORIES, PARAMETERS, POSTED, Parameter
+from trio_extreme.faces.wrappers import OnConnection
 
 CARRY_CODE = {abc.Callable, abc.Iterable, abc.Iterator, abc.AsyncIterable, abc.AsyncIterator, abc.Awaitable}
 
@@ -41,7 +41,9 @@ def test_exactly_the_parameters_that_carry_code_are_marked():
         for method, marks in PARAMETERS.items()
         if (names := {name for name, mark in marks.items() if mark is not Parameter.MUTABLE})
     }
-    assert marked == {method: names for method, names in needed.items() if names}, "see trio_extreme/faces/marks.py"
+    assert marked == {method: names for method, names in needed.items() if names}, (
+        "see trio_extreme/faces/threading_rules.py"
+    )
 
 
 Alias = abc.Callable[[int], object]

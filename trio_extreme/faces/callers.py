@@ -1,4 +1,12 @@
-"""The asyncio tasks or the threads that take a group's events: which of them failed, and which was interrupted."""
+"""Tracks the asyncio tasks or threads that iterate over a persistent subscription, to decide about their events.
+
+`auto_ack.py` must not ack an event if the caller that took it was interrupted. And if the subscription's block ends
+with an error, the subscription must know which caller failed, and so which events caused the error. `sources.py` keeps
+one `Callers` for each subscription. `task_callers.py` and `thread_callers.py` implement `Caller`.
+
+This extends `reading/persistent_takers.py`, which does the same for Trio tasks. Unlike Trio, asyncio and threading do
+not list the children of a task or thread. So an event is certain to be at fault only if no other task could be.
+"""
 
 from __future__ import annotations
 
@@ -67,20 +75,20 @@ class Callers(Takers):
         return caller
 
     def left_by(self, key: Hashable) -> None:
-        """Note who has left the block. If that is the only taker, the block's error is its own."""
+        """Note who has left the block. If that is the only caller, the block's error is its own."""
         self._owner = None if self.several else key
 
     def failed(self, error: BaseException, *, unacked: int) -> dict[Taker, bool]:
         """As on Trio, but other tasks are unknown, so nothing is certain if they could be at fault."""
         failed = super().failed(error, unacked=unacked)
-        for taker in failed:
-            has_passed_on = not self.several and unacked > len(taker.events)
-            failed[taker] &= not has_passed_on and _raised_by(taker, error)
+        for caller in failed:
+            has_passed_on = not self.several and unacked > len(caller.events)
+            failed[caller] &= not has_passed_on and _raised_by(caller, error)
         return failed
 
 
-def _raised_by(taker: Taker, error: BaseException) -> bool:
-    """Return whether an error, or one in a group, has come through the taker's own code."""
+def _raised_by(caller: Taker, error: BaseException) -> bool:
+    """Return whether an error, or one in a group, has come through the caller's own code."""
     if not isinstance(error, BaseExceptionGroup):
         return True
-    return any(taker.frame in frames_of(inner) for inner in error.exceptions)
+    return any(caller.frame in frames_of(inner) for inner in error.exceptions)

@@ -1,10 +1,15 @@
-"""`aio.lifespan`. In ASGI, an application cannot stop its server, and a server cannot stop an application's start-up.
+"""Implements `aio.lifespan`, which runs the start-up and shutdown code of a FastAPI or Starlette application.
+
+That code typically opens a connection and runs listeners. ASGI has two gaps here. An application cannot stop its
+server, so the server would keep serving after a listener has failed. And a server cannot stop an application's
+start-up, so SIGTERM would go unheeded while the listeners start. This file closes both gaps with signals.
 
 Rule 1: a stop during the start-up is never reported to the server. It would take that for a broken application, and
 uvicorn and gunicorn would end all workers. `SystemExit` leaves the event loop instead, so the server is cancelled, and
 the code around it is unwound.
 
-Rule 2: a failure sends SIGTERM only if the process has a handler for it. Without one, the signal would kill a test run.
+Rule 2: a failure of the lifespan, such as that of a listener, sends SIGTERM only if the process has a handler for it.
+Without one, the signal would kill a test run.
 
 Rule 3: signals belong to the main thread. A lifespan in another thread, as under `TestClient`, never uses them.
 """

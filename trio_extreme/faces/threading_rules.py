@@ -1,6 +1,11 @@
-"""Where the members of the library's classes run, and where the user's code in their arguments does.
+"""Declares which code of the asyncio and blocking APIs runs in the caller's thread, and which in Trio's.
 
-Each parameter that can carry such code needs a mark. `tests/faces/test_marks.py` fails for one that has none.
+A method runs in Trio's background thread, but the user's code in its arguments mostly must not. For example, the
+`handle` of a `Listener` has to run in the user's own asyncio loop or thread. `PARAMETERS` declares such arguments for
+`arguments.py`. `POSTED` and `FACTORIES` tell `wrappers.py` which plain methods need not wait for Trio's thread.
+
+Each parameter that can carry a user's code must be in `PARAMETERS`. `tests/faces/test_threading_rules.py` fails for one
+that is missing.
 """
 
 from __future__ import annotations
