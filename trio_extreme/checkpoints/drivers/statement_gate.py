@@ -30,6 +30,8 @@ class StatementGate:
     def __init__(self) -> None:
         self.is_closed = False
         self._calls: set[object] = set()
+        # The store does not wait for these, because it may have given one up together with a silent server.
+        self._own_calls: set[object] = set()
 
     @property
     def is_busy(self) -> bool:
@@ -37,7 +39,8 @@ class StatementGate:
 
     def call(self, function: Callable[..., T], /, *args: Any, **options: Any) -> T:
         """Call a function for a handler. Raises `CheckpointError`, which bypasses `on_error`, if the gate is closed."""
-        if _current_call.get() in self._calls:
+        outer = _current_call.get()
+        if outer in self._calls or outer in self._own_calls:
             return function(*args, **options)
         call = object()
         token = _current_call.set(call)
@@ -59,8 +62,8 @@ class StatementGate:
         call = object()
         token = _current_call.set(call)
         try:
-            self._calls.add(call)
+            self._own_calls.add(call)
             yield
         finally:
-            self._calls.discard(call)
+            self._own_calls.discard(call)
             _current_call.reset(token)
