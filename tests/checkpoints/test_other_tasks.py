@@ -185,3 +185,23 @@ async def test_a_statement_after_the_handlers_end_is_refused_while_another_is_un
         nursery.start_soon(insert_later)
         await leave_statement(store, db, nursery, 3)
     assert await rows_of(store) == [(1,)]
+
+
+@in_shops(["trio"], ["postgres"])
+async def test_a_rollback_that_times_out_ends_the_statement_in_its_way(shop, monkeypatch):
+    async def sleep_in_database():
+        with pytest.raises(DatabaseUnavailable):
+            await db.execute("SELECT pg_sleep(600)")
+
+    def is_sleeping():
+        return shop.model.query("SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'")
+
+    monkeypatch.setattr("trio_extreme.checkpoints.sql.session.CLEANUP_TIME", 0.1)
+    store = shop.store()
+    async with store.hold("sales"), trio.open_nursery() as nursery:
+        with trio.CancelScope() as scope:
+            async with store.transaction("sales", None, "0") as db:
+                nursery.start_soon(sleep_in_database)
+                await until(shop.face, is_sleeping)
+                scope.cancel()
+        await until(shop.face, lambda: not is_sleeping())
