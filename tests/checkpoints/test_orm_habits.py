@@ -4,6 +4,7 @@ import asyncio
 import sqlite3
 import threading
 import time
+from contextlib import closing
 
 import pytest
 import sqlalchemy
@@ -14,7 +15,7 @@ from tests.checkpoints.models import SETUP, SqliteModel
 from tests.checkpoints.test_drivers import settings, shop, start
 from tests.checkpoints.test_sqlalchemy import INSERT, SQLITE, Base, Line, Order, Seen, plain, sessions_of
 from tests.faces.using import AIO, BLOCKING, PATIENCE, in_thread, until, wait_until
-from trio_extreme import CheckpointError, DeadLetter, Retry, Skip
+from trio_extreme import CheckpointError, DeadLetter, Retry, Skip, blocking
 from trio_extreme.checkpoints.django import DjangoCheckpoints
 from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints
 
@@ -349,3 +350,39 @@ def test_a_django_connection_from_before_the_run_is_reported_once(driver, start,
     assert shop.rows() == [1, 2]
     assert ["outside the listener's transaction" in message for message in caplog.messages] == [True] * is_kept
     assert kept[0].execute_wrappers == []
+
+
+@each_driver(["django"])
+@pytest.mark.parametrize("fails", [False, True], ids=["returns", "fails"])
+@pytest.mark.parametrize("options", [{}, {"partitions": 2}], ids=str)
+def test_an_atomic_block_that_is_left_open_stops_the_listener(driver, start, shop, fails, options):
+    from django.db import transaction  # noqa: PLC0415 - as above
+
+    async def handle(event, db):
+        await inserting(driver)(event, db)
+        if event.number == 1:
+            transaction.atomic(db.alias).__enter__()
+            if fails:
+                raise KeyError
+
+    shop.append(3)
+    error = start(handle, on_error=Skip(), **options).until_failed()
+    assert isinstance(error, CheckpointError)
+    assert "left a block of transaction.atomic() open" in str(error)
+    assert shop.rows() == [0]
+    wait_until(lambda: not shop.query("SELECT FROM pg_stat_activity WHERE state LIKE 'idle in transaction%'"))
+
+
+@each_driver(["django"])
+def test_a_rebuild_leaves_the_callers_manual_transaction_alone(driver, settings, shop, dsn):
+    from django.db import connections  # noqa: PLC0415 - as above
+
+    alias = driver.alias(dsn)
+    own = connections[alias]
+    with closing(own), blocking.open_connection(settings) as conn:
+        own.set_autocommit(False)
+        own.cursor().execute("INSERT INTO seen VALUES (7)")
+        listener = blocking.Listener(conn, "people", lambda *_: None, checkpoints=DjangoCheckpoints(alias))
+        listener.rebuild(lambda _: None)
+        own.commit()
+    assert shop.rows() == [7]
