@@ -10,13 +10,13 @@ from trio_extreme.client.connection import Connection
 from trio_extreme.copying.calls import run_concurrently
 from trio_extreme.copying.conflicts import MERGE, Conflicts
 from trio_extreme.copying.inputs import warn_of_lost_input
-from trio_extreme.copying.lists import EXPIRING, RENUMBERED, add_to_list
 from trio_extreme.copying.numbers import GAPS
 from trio_extreme.copying.pair import Pair, find_pair, is_same_server
 from trio_extreme.copying.placeholders import count_placeholders
 from trio_extreme.copying.record import PROGRESS, Entry, Mark
 from trio_extreme.copying.selection import Selection, parse_metadata
 from trio_extreme.copying.servers import Source
+from trio_extreme.copying.stream_lists import EXPIRING, RENUMBERED, add_to_list
 from trio_extreme.errors import CopyStopped
 from trio_extreme.model.metadata import is_metastream, stream_of
 

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from trio_extreme.copying.assigning import other_event
 from trio_extreme.copying.calls import last_number, run_concurrently
 from trio_extreme.copying.emitted import EmittedStreams, stream_of_parked
 from trio_extreme.copying.groups import read_groups
 from trio_extreme.copying.metadata import SIGNED, is_signed, without_truncation
+from trio_extreme.copying.number_assignment import other_event
 from trio_extreme.copying.pair import Pair
 from trio_extreme.copying.placeholders import PLACEHOLDER_TYPE
 from trio_extreme.copying.record import Entry
@@ -130,7 +130,11 @@ class Conflicts:
             raise CopyStopped(f"{problem}; copy to an empty server{remedy}", stream)
 
     async def _has_lost_its_group(self, stream: str) -> bool:
-        """Return whether these are parked events that went with their group. Placing it again uncovers them."""
+        """Return whether this stream holds the parked events of a group that does not exist on the target.
+
+        Deleting a group also deletes that stream. This is no conflict: a cut-over that creates the group again makes
+        the events visible again.
+        """
         if not stream_of_parked(stream):
             return False
         return all(group.own_stream("parked") != stream for group in (await read_groups(self.pair.target)).values())

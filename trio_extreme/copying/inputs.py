@@ -7,10 +7,10 @@ from collections.abc import Callable, Sequence
 from trio_extreme.copying.calls import run_concurrently
 from trio_extreme.copying.emitted import is_emitted
 from trio_extreme.copying.links import parse_link
-from trio_extreme.copying.lists import name_some
 from trio_extreme.copying.projections import Projection, read_projections
 from trio_extreme.copying.selection import is_soft_delete, is_tombstone, parse_metadata
 from trio_extreme.copying.servers import Server, Source
+from trio_extreme.copying.stream_lists import name_some
 from trio_extreme.errors import AccessDenied, StreamDeleted
 from trio_extreme.model.events import LINK_TYPE, Event
 from trio_extreme.model.metadata import is_metastream, metastream, stream_of

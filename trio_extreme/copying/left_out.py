@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterable
 
 from trio_extreme.copying.calls import run_concurrently
 from trio_extreme.copying.emitted import is_emitted
-from trio_extreme.copying.lists import add_to_list
 from trio_extreme.copying.pair import Pair
 from trio_extreme.copying.selection import Selection
+from trio_extreme.copying.stream_lists import add_to_list
 from trio_extreme.copying.system_streams import is_written_by_servers
 from trio_extreme.model.events import LogEvent
 from trio_extreme.model.metadata import is_metastream

@@ -10,7 +10,8 @@ events. So each translation leaves a marker, a JSON object:
 Format 2 adds `format`, and:
 
 - `original`: the checkpoint in the source's log. It differs from `from` if an earlier target was abandoned
-- `source`, `target`: the landmarks of both logs. Servers have no lasting id, and users may delete the record
+- `source`, `target`: the landmarks of both logs, a few events by which each is recognised. Servers have no lasting id,
+  and users may delete the record
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""A user or a projection that is not the same on both sides. The check reports it, and a cut-over lists its remedy."""
+"""The result type for a user account or a projection that differs between the source and the target of a copy.
+
+`users.py` and `definitions.py` compare the servers, and return a `Mismatch` for each name that differs.
+`find_differences` reports its text. After a cut-over, the command line uses both versions to print the commands that
+make the target match the source.
+"""
 
 from __future__ import annotations
 

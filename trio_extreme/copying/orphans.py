@@ -13,9 +13,9 @@ from contextlib import suppress
 
 from trio_extreme.copying.calls import last_number
 from trio_extreme.copying.emitted import emitter_of, is_emitted
-from trio_extreme.copying.lists import LATE, ORPHANS, add_to_list, read_list
 from trio_extreme.copying.pair import Pair
 from trio_extreme.copying.projections import REGISTRY, Projection, find_emitter, read_projections
+from trio_extreme.copying.stream_lists import LATE, ORPHANS, add_to_list, read_list
 from trio_extreme.errors import AccessDenied, StreamDeleted
 from trio_extreme.model.events import LINK_TYPE, Event
 from trio_extreme.model.values import NO_STREAM

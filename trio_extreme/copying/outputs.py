@@ -15,10 +15,9 @@ import trio
 from trio_extreme.admin.details import ProjectionDetails
 from trio_extreme.copying.comparing import Backwards
 from trio_extreme.copying.emitted import is_emitted
-from trio_extreme.copying.hiding import find_hidden
+from trio_extreme.copying.emitted_truncation import find_truncation
 from trio_extreme.copying.inputs import find_lost_input
 from trio_extreme.copying.links import follow_link
-from trio_extreme.copying.lists import EMITTED, FEW, name_some, names_in
 from trio_extreme.copying.pair import Pair
 from trio_extreme.copying.projections import (
     DEFINITIONS,
@@ -30,6 +29,7 @@ from trio_extreme.copying.projections import (
 from trio_extreme.copying.restrictions import rules_of
 from trio_extreme.copying.selection import Selection, parse_metadata
 from trio_extreme.copying.servers import Server
+from trio_extreme.copying.stream_lists import EMITTED, FEW, name_some, names_in
 from trio_extreme.copying.values import differ_only_in_times, parse
 from trio_extreme.errors import AccessDenied, StreamDeleted, TrioExtremeError
 from trio_extreme.model.events import LINK_TYPE, Event
@@ -192,7 +192,7 @@ class OutputComparison:
                     self.found[stream] = f"its rights or limits differ; {_CUT_OVER}"
                 # Events expire all the time, and the cut-over that copied the limit has hidden those until then.
                 elif parse_metadata(original).max_age is None and (
-                    hidden := await find_hidden(self._pair, stream, original, is_final=True)
+                    hidden := await find_truncation(self._pair, stream, original, is_final=True)
                 ):
                     self.found[stream] = f"event {hidden - 1} of the target is hidden on the source; {_CUT_OVER}"
         except AccessDenied:

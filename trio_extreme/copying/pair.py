@@ -1,4 +1,13 @@
-"""A source and a target, and what their records say about each other."""
+"""Finds out how a source and a target are related: by earlier copies in either direction, or as the same server.
+
+Event numbers and positions can be translated only with that history. Each copy leaves a record on its target
+(`record.py`), and a target may have been filled from several sources. `find_pair` reads the records of both servers,
+and selects the entries that belong to these two. It also finds a copy in the opposite direction, which exists when
+users migrate back.
+
+Copying, checking and translating checkpoints all begin with `find_pair`, and pass the `Pair` on. Nothing here writes to
+a server.
+"""
 
 from __future__ import annotations
 

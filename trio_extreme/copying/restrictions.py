@@ -13,8 +13,7 @@ from functools import partial
 
 from trio_extreme.copying.calls import run_concurrently
 from trio_extreme.copying.emitted import EmittedStreams, is_emitted
-from trio_extreme.copying.hiding import find_hidden, is_from_source
-from trio_extreme.copying.lists import RESTRICTED, LeftOutNames, add_to_list, name_some, read_list
+from trio_extreme.copying.emitted_truncation import find_truncation, is_from_source
 from trio_extreme.copying.metadata import MetadataWriter, is_signed, without_truncation
 from trio_extreme.copying.orphans import Orphans
 from trio_extreme.copying.pair import Pair
@@ -22,6 +21,7 @@ from trio_extreme.copying.projections import DEFINITIONS, REGISTRY, wait_for_pro
 from trio_extreme.copying.record import Entry
 from trio_extreme.copying.selection import Selection, is_soft_delete, is_tombstone, parse_metadata
 from trio_extreme.copying.servers import Server
+from trio_extreme.copying.stream_lists import RESTRICTED, LeftOutNames, add_to_list, name_some, read_list
 from trio_extreme.copying.system_streams import is_projected, is_written_by_servers
 from trio_extreme.errors import AccessDenied, StreamDeleted, TrioExtremeError
 from trio_extreme.model.events import Event
@@ -212,7 +212,7 @@ class Restrictions:
             )
             hidden = 0
             if restricted.hides_like_source:
-                hidden = await find_hidden(self._pair, stream, original, is_final=has_caught_up and not is_in_use)
+                hidden = await find_truncation(self._pair, stream, original, is_final=has_caught_up and not is_in_use)
             wanted = restricted.decide(hidden, is_target_in_use=is_in_use)
             if wanted is None:
                 return

@@ -1,4 +1,11 @@
-"""Reads the two sides of a copy. The source is a server or a backup."""
+"""One interface for reading the streams and the log of a server or a backup, used by all steps of a copy.
+
+`Source` is the interface, so that a copy and its check need not know which of the two they read. `Server` implements it
+for a connection, and also serves to read the target. `backup.py` implements it for a backup.
+
+Rule 1: a stream shows only the events that a reader would get, and links are never resolved.
+Rule 2: a read from a server is retried until the server responds.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,12 @@
-"""Decides which emitted streams a copy leaves out, and names them.
+"""Omits the streams that projections have emitted from a copy, and copies them later if their projection is deleted.
 
-If a projection is deleted during a move, earlier runs have passed over its streams. These are listed as late first, and
-then copied in a further pass over the log. So the next run finishes a pass that was interrupted.
+The target's projection emits such a stream again, so a copy omits it unless the user passes `--emitted`. `emitted.py`
+recognises the streams. This file lists them on the target, and tells the user about them in notices. `copier.py`
+creates one `EmittedHandling` for each run.
+
+If a projection is deleted during a migration, nothing will emit its streams again, but earlier runs have already
+skipped their events. These streams are called late, and need a further pass over the source's log. They are added to
+the list `$copy-late` before that pass begins, so that the next run finishes a pass that was interrupted.
 """
 
 from __future__ import annotations
@@ -11,10 +16,18 @@ from contextlib import suppress
 from trio_extreme.copying.calls import run_concurrently
 from trio_extreme.copying.emitted import EmittedStreams
 from trio_extreme.copying.groups import read_groups
-from trio_extreme.copying.lists import EMITTED, LATE, LeftOutNames, NamedStreams, add_to_list, name_some, read_list
 from trio_extreme.copying.orphans import Orphans
 from trio_extreme.copying.projections import has_lost_projections, read_projections
 from trio_extreme.copying.servers import Server
+from trio_extreme.copying.stream_lists import (
+    EMITTED,
+    LATE,
+    LeftOutNames,
+    NamedStreams,
+    add_to_list,
+    name_some,
+    read_list,
+)
 from trio_extreme.copying.writer import Writer
 from trio_extreme.errors import AccessDenied
 from trio_extreme.model.metadata import stream_of
@@ -39,8 +52,8 @@ _AFTER_A_RESTORE = (
 )
 
 
-class Emissions:
-    """The emitted streams of one run. Call `start` first."""
+class EmittedHandling:
+    """Handles the emitted streams for one run of a copy. Call `start` first."""
 
     def __init__(self, writer: Writer) -> None:
         self._writer = writer

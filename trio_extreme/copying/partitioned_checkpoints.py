@@ -1,4 +1,11 @@
-"""The rows of a listener with partitions as one text, a JSON list, so that all are translated or none."""
+"""Lets the checkpoints of a listener with partitions be migrated as if they were one checkpoint.
+
+Such a listener stores one checkpoint for each partition, each in its own row. `checkpoints.py` loads, translates and
+stores them through this file, which joins them into one text, a JSON list. The checkpoint of a listener without
+partitions passes through as it is.
+
+Either all partitions are translated to the target's positions, or none is. So the rows are stored in one transaction.
+"""
 
 from __future__ import annotations
 

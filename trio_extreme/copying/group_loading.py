@@ -1,8 +1,12 @@
-"""Makes the target load a group: a server reads its checkpoint only then, and counts its parked events if it has one.
+"""Creates or reloads a persistent subscription (group) on the target, so that the server uses its migrated state.
 
-An update does that. But over gRPC, no update can keep the strategy `PINNED_BY_CORRELATION`. Such a group is deleted and
-created again. Its parked events go with it, and are restored before it is created, so that the next cut-over finishes
-what a kill has interrupted.
+A server reads a group's checkpoint only when it loads the group. It also counts the parked events only then, and only
+if the group has a checkpoint. So `placing.py` uses `GroupLoader` at the cut-over, the step that prepares the target for
+the consumers.
+
+Updating a group reloads it. But over gRPC, no update can keep the strategy `PINNED_BY_CORRELATION`, so such a group is
+deleted and created again. Deleting a group also deletes its parked events. They must be restored before the group is
+created, so that the next cut-over finishes one that was killed in between.
 """
 
 from __future__ import annotations

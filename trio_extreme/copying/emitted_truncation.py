@@ -1,7 +1,20 @@
-"""Finds the events that a projection has written on the target, and that the source hides.
+"""Finds where to truncate a projection's output on the target, so that events deleted on the source do not reappear.
 
-Their numbers, ids and times differ between the servers. But each names the event that caused it, and copies keep the id
-of that one. So the target has to hide what comes before the first event whose cause the source shows.
+Emitted streams are not copied: the target's projection emits them again, including events that the source hides because
+they were truncated, deleted or have expired. The source's `$tb` cannot be reused, because numbers, ids and times differ
+between the servers. But each emitted event names the event that caused it (`$causedBy`), and a copy keeps the id of
+that cause. So the target is truncated before the first event whose cause also has a visible event on the source.
+
+For example, events A, B and C have each caused one emitted event:
+
+    cause   on the source        on the target
+    A       number 5, hidden     number 0, to be hidden
+    B       number 6, visible    number 1
+    C       number 7, visible    number 2
+
+The source has `$tb` 6, and the target needs `$tb` 1.
+
+This file only reads. `restrictions.py` writes the result at the cut-over, and `outputs.py` uses it to check a copy.
 """
 
 from __future__ import annotations
@@ -20,7 +33,7 @@ from trio_extreme.model.metadata import is_metastream, metastream
 from trio_extreme.model.values import MAX_NUMBER, Position, is_integer
 
 
-async def find_hidden(pair: Pair, stream: str, metadata: Event | None, *, is_final: bool) -> int:
+async def find_truncation(pair: Pair, stream: str, metadata: Event | None, *, is_final: bool) -> int:
     """Return the `$tb` that a projection's stream needs on the target, or 0 if it shows nothing that the source hides.
 
     `metadata` is the source's. `is_final` says that the target's projection has handled the source's events, and no

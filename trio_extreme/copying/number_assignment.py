@@ -1,9 +1,16 @@
-"""Gives events their numbers on the target, and finds those that are there already.
+"""Decides which event number each copied event gets on the target, and finds the events that are already there.
 
-Where numbers are missing, placeholders take them if the source hides everything before. Otherwise later events move up.
+A stream on the source can lack numbers, because events were deleted or are not copied. A server accepts no holes, so
+there are two ways to continue. `writer.py` asks `Assigner` before it appends.
 
-If the source is scavenged while two renumbering copies run, one may still hold the events of a gap that the other
-records. The first append decides: if it has those events, the gap is withdrawn.
+- If the source shows no earlier event, placeholders can take the missing numbers. For a stream that begins at event 3,
+  the target gets three hidden placeholders, and event 3 keeps its number.
+- Otherwise the later events are renumbered: events 0, 1 and 4 become 0, 1 and 2. That is a gap, which is recorded on
+  the target before the event after it is appended (`numbers.py`).
+
+Two copies that run concurrently must agree on the numbers. If the source is scavenged meanwhile, one copy may have read
+events 2 and 3 while the other records a gap in their place. The first append decides. If it has those events, the copy
+that recorded the gap withdraws its record.
 """
 
 from __future__ import annotations
@@ -12,11 +19,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from trio_extreme.copying.calls import last_number, retry
-from trio_extreme.copying.lists import NamedStreams
 from trio_extreme.copying.numbers import Gap, Numbering
 from trio_extreme.copying.pair import Pair
 from trio_extreme.copying.placeholders import PLACEHOLDER_TYPE
 from trio_extreme.copying.selection import CopiedEvent, Selection
+from trio_extreme.copying.stream_lists import NamedStreams
 from trio_extreme.errors import CopyStopped, WrongExpectedVersion
 from trio_extreme.model.values import ANY, NO_STREAM
 

@@ -1,8 +1,16 @@
-"""Copies the parked events of a group on a projected stream, and keeps those that were copied with the log right.
+"""Migrates the parked events (dead letters) of persistent subscriptions, so that they can be replayed on the target.
 
-The former may be links into that stream, whose numbers are known only after the target's projection has run. So they
-are not copied with the log. At each cut-over the target gets the source's list anew, unless it has parked or replayed
-events itself since the last one. The metadata of the list says where the copied links end.
+A server parks an event by appending a link to it to a stream of the group. `placing.py` calls this file at each
+cut-over, and `check.py` uses it to compare the servers. There are two cases:
+
+- For a group on an ordinary stream, the links are copied with the log. They need only be made visible again if the
+  group was deleted on the target (`undelete_parked`).
+- For a group on a stream that a projection writes, such as `$ce-order`, the links may point into that stream. Its event
+  numbers are known only after the target's projection has run. So these links are not copied with the log, but
+  translated and written at the cut-over (`copy_parked`).
+
+In the second case, each cut-over replaces the target's links with the source's, unless the target has parked or
+replayed events itself since the last cut-over. To detect that, the stream's metadata says where the copied links end.
 """
 
 from __future__ import annotations
@@ -45,8 +53,8 @@ async def copy_parked(pair: Pair, stream: str) -> None:
                 await retry(conn.append, stream, links[start : start + _BATCH], expected=last + start)
 
 
-async def uncover_parked(pair: Pair, stream: str) -> None:
-    """Show the parked events again that were copied with the log, and deleted with their group on the target."""
+async def undelete_parked(pair: Pair, stream: str) -> None:
+    """Make parked events visible again that were copied with the log, and deleted with their group on the target."""
     last = await pair.source.last_number(stream)
     first = await pair.source.first_event(stream)
     if last is None:

@@ -1,4 +1,11 @@
-"""Lists of streams that a copy keeps on its target, because there may be more of them than fit into memory."""
+"""Stores the lists of stream names that a copy must remember, such as the streams that it has renumbered or omitted.
+
+Later runs, the cut-over and the check read these lists, to act on the streams or to tell the user about them. A list
+may have more names than fit into memory. So each list is a stream on the target, such as `$copy-renumbered`, with one
+event for each name. The constants below describe the lists.
+
+Lists only grow, and a name may be in a list twice.
+"""
 
 from __future__ import annotations
 
