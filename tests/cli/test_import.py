@@ -129,6 +129,13 @@ def test_events_of_two_streams_that_share_an_id_are_both_merged(cli, number, bat
         assert read_data("ledger") == "12"
 
 
+def test_a_stream_and_its_copy_are_merged_without_duplicates(cli):
+    for stream, count in (("people", 2), ("copy", 3)):
+        cli("import --stream", stream, stdin=lines(count))
+    cli("import --stream merged", stdin=cli("export people copy").out)
+    assert read_data("merged") == "012"
+
+
 @pytest.mark.parametrize("command", ["import", "append s"])
 def test_large_events_go_in_appends_that_a_grpc_server_accepts(cli, start_server, command):
     """Together they have just 1 MiB of data, which is too much with their types and ids."""
