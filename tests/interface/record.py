@@ -1,7 +1,7 @@
 """The public interface as a flat table. compare.py says what a later one may not take away.
 
-`python -m tests.interface.record COMMIT` replaces the record in released/, and adds the commit to the list there. Do that
-when a version is released, and never change a record to silence a failure.
+`python -m tests.interface.record COMMIT` replaces the record in released/, and adds the commit to the list there.
+Do that when a version is released, and never change a record to silence a failure.
 
 A key is something that a program can name, and its value says how the program uses it:
 
