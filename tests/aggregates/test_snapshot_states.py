@@ -13,9 +13,9 @@ from zoneinfo import ZoneInfo
 import pytest
 from pydantic import AfterValidator, BaseModel, Field, SecretStr
 
-from tests.aggregates.accounts import accounts_on, deposit, warnings_in
+from tests.aggregates.accounts import Deposited, accounts_on, deposit, warnings_in
 from tests.aggregates.test_snapshots import stored_in
-from trio_extreme import InvalidArgument, Snapshots
+from trio_extreme import Aggregates, EventTypes, InvalidArgument, Snapshots
 
 pytestmark = pytest.mark.parametrize("version", ["4.1.1"])
 
@@ -154,3 +154,22 @@ async def test_without_pydantic_snapshots_are_rejected(conn, monkeypatch):
     monkeypatch.setitem(sys.modules, "pydantic", None)
     with pytest.raises(InvalidArgument, match=r"snapshots: .* need pydantic: pip install"):
         accounts_on(conn, snapshots=Snapshots("state", int, version=1, every=1))
+
+
+async def test_a_restored_state_does_not_share_a_default_object(conn):
+    limits = {"daily": 100}
+
+    class Account(BaseModel):
+        limits_by_period: dict[str, int] = Field(default_factory=lambda: limits)
+
+    def evolve(account, event):
+        if event.amount > 1:
+            account.limits_by_period["daily"] += event.amount
+        return account
+
+    snapshots = Snapshots("limits", Account, version=1, every=3)
+    accounts = Aggregates(conn, EventTypes(Deposited), initial=Account, evolve=evolve, snapshots=snapshots)
+    for amount in 1, 1, 1, 500:
+        await accounts.decide("ana", lambda _, amount=amount: [Deposited(amount)])
+    states = [(await accounts.load(stream))[0] for stream in ("ana", "ana", "ben")]
+    assert [state.limits_by_period["daily"] for state in states] == [600, 600, 100]

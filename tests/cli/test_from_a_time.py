@@ -48,6 +48,7 @@ def _far_from_greenwich():
         ("watch sales --from 2025-01-06T00:00:00.000001Z --exit-at-end", [2]),
         ("watch $all --from 2025-01-06 --exit-at-end", [1, 2]),
         ("export sales --from 2025-01-06T01:00", [2]),
+        ("export sales --from 2025-01-06t01:00", [2]),
         ("export sales --from 2030-01-01", []),
         ("export $all --from 2025-01-06", [1, 2]),
         ("export $all --from 2030-01-01", []),
@@ -60,7 +61,12 @@ def test_the_output_begins_with_the_first_event_from_then_on(admin, command, exp
 
 
 @pytest.mark.parametrize(
-    ("options", "remedy"), [("2025-01-06 --backwards", "leave out --backwards"), ("2025-13-06", "A time looks like")]
+    ("options", "remedy"),
+    [
+        ("2025-01-06 --backwards", "leave out --backwards"),
+        ("2025-13-06", "A time looks like"),
+        ("2025-01-06+09:00", "A time looks like"),
+    ],
 )
 def test_a_wrong_use_is_explained(cli, options, remedy):
     code, _, err = cli(f"read sales --from {options}")
