@@ -1,4 +1,8 @@
-"""Decides whether a copy may start, before it writes anything, and enters it into the target's record."""
+"""Rejects a copy that would damage the target, before it writes any event. `copier.py` calls it at each start.
+
+A copy is rejected if both addresses lead to one server, or if the target was filled from another source, with another
+selection of streams or with other options. Otherwise it is noted in the progress record on the target (`record.py`).
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""Appends events to the target in their order, many at a time.
+"""Sends a copy's appends without waiting for each response, and still keeps the order of the log.
 
-An append that is refused does not stop those behind it, which would then overtake it. So an append goes into the
-pipeline only if a refusal means that its place is taken anyway. That holds for a single small event: another copy has
-written it, or a placeholder for it. After any other append the pipeline waits for the answer.
+A rejected append does not stop those behind it, which would then overtake it. So the next append may follow at once
+only if a rejection would mean that the event's number is already filled. That holds for a single small event: it is
+rejected only if another running copy has written that event, or a filler for it (`placeholders.py`). After any other
+append, the copy waits for the response.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
-"""Finds the streams that projections have written.
+"""Recognises the streams that projections have written, which a copy must leave out.
 
-Servers read `$v` and the positions in the metadata of such events. With copied ones in its stream, the same projection
-on the target is faulted, also after a reset. A program may pass the metadata of an emitted event on to its own events,
-so one such event is not enough: the stream must begin and end with one.
+A projection puts its version (`$v`) and its progress into the metadata of each event that it emits, and servers read
+that back. If a copy wrote such events, the same projection on the target would be faulted, also after a reset.
+
+A program may pass the metadata of an emitted event on to its own events. So one event with that metadata is not enough:
+the stream must begin and end with one.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
-"""Finds orphans: emitted streams whose projection is gone.
+"""Finds orphans: streams that a projection has written, and whose projection is gone.
 
-Nobody will emit the events of an orphan again, so it is copied like any other stream. The exception is one that the
-target's projection has written before it was deleted: the numbers of that stream are used.
+Nobody will emit the events of an orphan again, so it is copied like any other stream. The exception is a stream that
+the target's projection has written before it was deleted, because its event numbers are already taken there.
 
-A copy lists an orphan before it writes to it, because hidden events do not show who has written them.
+A copy adds an orphan to a list on the target before it writes to that stream. Once the stream's events are truncated,
+only that list tells a later run that they were copied, and not emitted.
 """
 
 from __future__ import annotations

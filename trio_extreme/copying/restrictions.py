@@ -1,7 +1,10 @@
-"""Copies the rights and limits of streams whose events are left out, so that nobody can read more on the target.
+"""Copies the permissions and retention limits of streams that a copy leaves out, such as those of projections.
 
-A projection replaces the metadata of a stream when it first writes to it. So this waits until the cut-over, and for the
-target's projections. Until then the streams are only listed, which spares the cut-over a search of the log.
+Without them, users could read more on the target than on the source.
+
+A projection replaces the metadata of a stream when it first writes to it. So this waits until the cut-over, which is
+the last run of a migration, and for the target's projections. Earlier runs only add the streams' names to a list on the
+target, which spares the cut-over a search of the log.
 """
 
 from __future__ import annotations
