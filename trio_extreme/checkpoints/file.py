@@ -12,6 +12,7 @@ from pathlib import Path
 import trio
 
 from trio_extreme.checkpoints.base import Checkpoints
+from trio_extreme.checkpoints.cross_run_lock import lock_across_runs
 from trio_extreme.checkpoints.file_lock import FileLock
 from trio_extreme.checkpoints.threads import RunSync, T, Ts, run_blocking
 from trio_extreme.errors import CheckpointError
@@ -39,8 +40,6 @@ class FileCheckpoints(Checkpoints):
     def __init__(self, path: str | os.PathLike[str], *, run_sync: RunSync = run_blocking) -> None:
         self._path = Path(path).absolute()
         self._run_sync = run_sync
-        # All names are in one file, so only one of them is stored at a time.
-        self._lock = trio.Lock()
         self._holders = 0
         self._file_lock = FileLock(Path(f"{self._path.resolve()}.lock"))
         # The content of the file, known while a listener holds a name.
@@ -64,7 +63,7 @@ class FileCheckpoints(Checkpoints):
             try:
                 yield
             finally:
-                self._remove_holder()
+                await self._remove_holder()  # noqa: ASYNC102 - it shields itself
 
     @asynccontextmanager
     async def stand_by(self, name: str) -> AsyncIterator[Callable[[], Awaitable[bool]]]:
@@ -81,11 +80,11 @@ class FileCheckpoints(Checkpoints):
                 yield try_hold
             finally:
                 if is_holder:
-                    self._remove_holder()
+                    await self._remove_holder()  # noqa: ASYNC102 - it shields itself
 
     async def _add_holder(self, *, locking: bool) -> bool:
         """Count one more listener. With `locking`, return False instead if another process has the file."""
-        async with self._lock:
+        async with lock_across_runs(self):
             try:
                 if locking and not await self._run_sync(self._file_lock.try_acquire):
                     return False
@@ -98,11 +97,12 @@ class FileCheckpoints(Checkpoints):
                 if not self._holders:
                     self._file_lock.release()
 
-    def _remove_holder(self) -> None:
-        self._holders -= 1
-        # A task that has `_lock` may be about to become the next holder.
-        if not self._holders and not self._lock.locked():
-            self._file_lock.release()
+    async def _remove_holder(self) -> None:
+        with trio.CancelScope(shield=True):
+            async with lock_across_runs(self):
+                self._holders -= 1
+                if not self._holders:
+                    self._file_lock.release()
 
     async def load(self, name: str) -> str | None:
         """Return the checkpoint text last stored under `name`, or None.
@@ -119,7 +119,8 @@ class FileCheckpoints(Checkpoints):
 
         If the call is cancelled, either the old or the new file remains.
         """
-        async with self._lock:
+        # All names are in one file, so only one of them is stored at a time.
+        async with lock_across_runs(self):
             texts = {**self._parse(self._content), name: checkpoint}
             content = json.dumps(texts, ensure_ascii=False, indent=1).encode() + b"\n"
             await self._access("written", self._replace, content)

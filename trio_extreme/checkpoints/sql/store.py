@@ -60,7 +60,9 @@ class SqlCheckpoints(TransactionalCheckpoints[Db]):
 
     async def load(self, name: str) -> str | None:
         """Return the checkpoint text last committed under `name`, or None."""
-        opened = self._holders.get(name) or next((each for each in self._standbys if each.name == name), None)
+        token = trio.lowlevel.current_trio_token()
+        sessions = [*self._holders.values(), *self._standbys]
+        opened = next((each for each in sessions if each.name == name and each.trio_token is token), None)
         async with self._open(name) if opened is None else nullcontext(opened) as session:
             return await session.load()
 
