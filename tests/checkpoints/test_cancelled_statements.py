@@ -1,4 +1,4 @@
-"""A handler that cancels its own statement has failed for its event. The database is not unavailable."""
+"""A failed task of a `TaskGroup` is the event's fault. With SQLAlchemy, any other cancelled statement is retried."""
 
 import asyncio
 from contextlib import suppress
@@ -37,20 +37,49 @@ async def time_out(driver, shop, db):
 
 @pytest.mark.postgres
 @each_async_driver
-@pytest.mark.parametrize("fail", [fail_in_a_task_group, time_out])
-def test_on_error_applies_after_a_cancelled_statement(driver, start, shop, fail):
+def test_on_error_applies_after_a_task_group_has_cancelled_a_statement(driver, start, shop):
     async def handle(event, db):
         await inserting(driver)(event, db)
         if event.number == 1:
-            await fail(driver, shop, db)
+            await fail_in_a_task_group(driver, shop, db)
 
     shop.append(3)
     start(handle, on_error=PARK).until_at(2)
     assert (shop.rows(), shop.parked()) == ([0, 2], [1])
 
 
+async def swallow_timeout(driver, shop, db):
+    with suppress(TimeoutError):
+        await time_out(driver, shop, db)
+
+
+async def go_on_after_timeout(driver, shop, db):
+    await swallow_timeout(driver, shop, db)
+    await driver.execute(db, "INSERT INTO seen VALUES (-1)")
+
+
+async def time_out_in_a_task_group(driver, shop, db):
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(time_out(driver, shop, db))
+
+
 @pytest.mark.postgres
-@each_async_driver
+@each_driver(["asyncpg", "async-psycopg"])
+@pytest.mark.parametrize("fail", [time_out, swallow_timeout, go_on_after_timeout, time_out_in_a_task_group])
+def test_an_event_whose_statement_has_timed_out_is_handled_again(driver, start, shop, fail):
+    async def handle(event, db):
+        await inserting(driver)(event, db)
+        if failures:
+            await failures.pop()(driver, shop, db)
+
+    failures = [fail]
+    shop.append(2)
+    start(handle, on_error=PARK).until_at(1)
+    assert (shop.rows(), shop.parked()) == ([0, 1], [])
+
+
+@pytest.mark.postgres
+@each_driver(["own-aio"])
 def test_a_handler_that_returns_after_a_cancelled_statement_commits_nothing(driver, start, shop):
     async def handle(event, db):
         await inserting(driver)(event, db)

@@ -3,10 +3,11 @@
 import sqlite3
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 
 import pytest
+import sqlalchemy
 
 from tests.checkpoints.drivers import Alchemy, Django, inserting, replicas
 from tests.checkpoints.models import SETUP, SqliteModel
@@ -154,3 +155,19 @@ def test_the_packages_are_needed_only_for_a_store():
     """
     output = subprocess.check_output([sys.executable, "-c", program], text=True)
     assert output == "pip install django\npip install sqlalchemy\n"
+
+
+@pytest.mark.parametrize("driver", [Alchemy(AIO, "aiosqlite"), SYNC], ids=["aiosqlite", "pysqlite"])
+def test_statements_after_a_rollback_by_a_trigger_are_not_committed(driver, settings, conn, model):
+    async def handle(event, db):
+        if failures:
+            with suppress(sqlalchemy.exc.IntegrityError):
+                await driver.execute(db, failures.pop())
+        await inserting(driver)(event, db)
+
+    failures = ["INSERT INTO seen VALUES (-1)"]
+    model.query("CREATE TRIGGER no BEFORE INSERT ON seen WHEN NEW.number < 0 BEGIN SELECT RAISE(ROLLBACK, 'no'); END")
+    conn.append("people", new_events(2))
+    with replicas(driver, settings, f"sqlite:///{model.path}") as start:
+        start(handle).until_at(1)
+    assert model.rows() == [0, 1]
