@@ -179,7 +179,8 @@ async def test_a_listener_parks_each_in_a_stream(log):
 
 async def test_the_first_comes_again_although_the_others_were_acked(log):
     async with log.subscribe_persistent(ALL, "g") as events:
-        first, *others = [await anext(events) for _ in range(4)]
+        # The log ends with the list of groups and its metadata.
+        first, *others = [await anext(events) for _ in range(len(STREAMS) + 2)]
         await events.ack(*others)
         await trio.sleep(1)
         await events.nak(first)
