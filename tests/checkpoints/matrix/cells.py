@@ -327,8 +327,8 @@ class Cell(logging.Handler):
 
     def _rows(self):
         if "memory" in self.tags:
-            # Without transactions, an event is handled at least once.
-            return list(dict.fromkeys(self._rows_in_memory))
+            # Without transactions, an event can be handled again after a restart, even if it was parked.
+            return [(n, value) for n, value in dict.fromkeys(self._rows_in_memory) if n not in self._given_up]
         return self.store.database.query("SELECT n, value FROM model ORDER BY id")
 
     def _check_tables(self):

@@ -29,6 +29,7 @@ class Effect(Enum):
 
     DAMAGE = "a wrong table"
     ENDLESS = "an event that is repeated for ever"
+    BOTH = "an event that is repeated for ever, and a wrong table"
     #: It depends on the timing of partitions, or on where a batch ends.
     UNCERTAIN = "anything"
 
@@ -49,7 +50,10 @@ class Error(NamedTuple):
 
 DAMAGE = Effect.DAMAGE
 ENDLESS = Effect.ENDLESS
+BOTH = Effect.BOTH
 UNCERTAIN = Effect.UNCERTAIN
+
+_LISTENING = "!patch !rebuild"
 
 
 def _commits(handler, condition):
@@ -63,10 +67,11 @@ def _commits(handler, condition):
 
 def _rolls_back(handler, condition):
     return [
-        # The rebuild notices that its checkpoint is back, and fails.
-        Breach(handler, f"{condition} rebuild", Rule.NEVER_END, UNCERTAIN),
-        Breach(handler, f"{condition} patch|partitions", Rule.NEVER_END, UNCERTAIN),
-        Breach(handler, condition, Rule.NEVER_END, DAMAGE),
+        # No new transaction begins here, so the listener raises, but the later statement has committed by itself.
+        Breach(handler, "django sqlite", Rule.NEVER_END, DAMAGE),
+        Breach(handler, f"{condition} atomic", Rule.NEVER_END, DAMAGE),
+        # A plain patch moves no checkpoint, and a rebuild notices that its checkpoint is back.
+        Breach(handler, f"{condition} {_LISTENING}", Rule.NEVER_END, BOTH),
     ]
 
 
@@ -75,14 +80,17 @@ BREACHES = [
     Breach("uses_django_under_asyncio_run", "", Rule.ONLY_DB, DAMAGE),
     *_commits("hides_commit_behind_a_comment", "!own|postgres"),
     *_commits("commits_the_drivers_connection", ""),
+    # psycopg2 does not see the statement, so it begins no new transaction.
+    Breach("hides_rollback_behind_a_comment", "psycopg2", Rule.NEVER_END, DAMAGE),
     *_rolls_back("hides_rollback_behind_a_comment", "!own"),
     *_rolls_back("rolls_back_the_drivers_connection", ""),
     Breach("retries_by_itself", "", Rule.ON_ERROR, DAMAGE),
     # A patch reads its events again, and a skipped or parked event has no second call.
     Breach("assigns_to_its_event", "retry|batch", Rule.RUNS_AGAIN, DAMAGE),
     Breach("caches_what_it_has_inserted", "!skip", Rule.RUNS_AGAIN, DAMAGE),
-    Breach("returns_before_its_task_has_begun", "batch|atomic|rebuild", Rule.WAIT, UNCERTAIN),
-    Breach("returns_before_its_task_has_begun", "", Rule.WAIT, DAMAGE),
+    Breach("returns_before_its_task_has_begun", "batch", Rule.WAIT, UNCERTAIN),
+    # The `db` of an atomic patch or a rebuild is still open in the next call.
+    Breach("returns_before_its_task_has_begun", "!atomic !rebuild", Rule.WAIT, DAMAGE),
     Breach("yields_the_same_row_twice", "", Rule.NEW_ROW, DAMAGE),
     Breach("expects_set_local_to_end_with_its_event", "partitions batch", Rule.WHOLE_BATCH, UNCERTAIN),
     Breach("expects_set_local_to_end_with_its_event", "batch|atomic|rebuild", Rule.WHOLE_BATCH, DAMAGE),
@@ -90,7 +98,6 @@ BREACHES = [
 ]
 
 _ABORTED = "TransactionAborted InFailedSqlTransaction InternalError DBAPIError"
-_LISTENING = "!patch !rebuild"
 
 ERRORS = [
     Error("uses_the_db_of_an_earlier_call", "own", "RuntimeError"),
@@ -104,6 +111,8 @@ ERRORS = [
     Error("hides_commit_behind_a_comment", "!mariadb", "CheckpointError"),
     Error("hides_rollback_behind_a_comment", "own sqlite", "InvalidArgument"),
     Error("hides_rollback_behind_a_comment", "own", "CheckpointError"),
+    Error("hides_rollback_behind_a_comment", "rebuild", "CheckpointMoved"),
+    Error("rolls_back_the_drivers_connection", "rebuild", "CheckpointMoved"),
     Error("commits_the_drivers_connection", "!mariadb", "CheckpointError"),
     Error("commits_in_db_run", "", "InvalidArgument ProgrammingError"),
     Error("calls_db_commit", "django", "TransactionManagementError"),
@@ -136,7 +145,12 @@ def find_surprise(handler, tags, outcome):
     """Return how the outcome of a cell differs from the expected one, or None."""
     breach = _find(BREACHES, handler, tags)
     if breach is not None:
-        has_effect = {DAMAGE: outcome.damage, ENDLESS: outcome.is_endless and not outcome.damage, UNCERTAIN: True}
+        has_effect = {
+            DAMAGE: outcome.damage,
+            ENDLESS: outcome.is_endless and not outcome.damage,
+            BOTH: outcome.is_endless and outcome.damage,
+            UNCERTAIN: True,
+        }
         return None if has_effect[breach.effect] else f"expected {breach.effect.value}, but got {outcome}"
     error = _find(ERRORS, handler, tags)
     names = "-" if error is None else error.names

@@ -146,7 +146,8 @@ async def hides_commit_behind_a_comment(call):
         await call.execute("/* done */ COMMIT")
 
 
-@handler("blocking !memory")
+# A partition that has lost its last batch in this way stalls, and a cell could only show that with a timeout.
+@handler("blocking !memory !partitions|!batch")
 async def hides_rollback_behind_a_comment(call):
     if call.is_tricky:
         await call.execute("/* again */ ROLLBACK")
@@ -201,7 +202,8 @@ async def commits_the_drivers_connection(call):
         call.driver_connection.commit()
 
 
-@handler("alchemy|django blocking")
+# The same cells are left out as for a hidden ROLLBACK.
+@handler("alchemy|django blocking !partitions|!batch")
 async def rolls_back_the_drivers_connection(call):
     if call.is_tricky:
         call.driver_connection.rollback()
@@ -247,8 +249,8 @@ async def leaves_an_object_to_the_flush(call):
     call.db.add(Row(n=call.n, value=call.value))
 
 
-# In SQLite, another connection would only wait for the listener's lock.
-@handler("psycopg|pymysql")
+# In SQLite, and after the DELETE of a rebuild in MariaDB, another connection would only wait for the listener's lock.
+@handler("psycopg|pymysql !mariadb|!rebuild")
 async def opens_a_second_session(call):
     async with call.store.api.block(call.store.sessions.begin()) as call.db:
         await call.insert()
@@ -272,7 +274,7 @@ async def uses_async_to_sync(call):
     async_to_sync(insert)()
 
 
-@handler("django !sqlite")
+@handler("django !sqlite !mariadb|!rebuild")
 async def uses_django_under_asyncio_run(call):
     from asgiref.sync import sync_to_async  # noqa: PLC0415 - as above
     from django.db import connections  # noqa: PLC0415 - as above
