@@ -111,3 +111,24 @@ def test_every_run_names_lost_input_and_a_listener_of_an_emitted_stream(admin, s
     assert admin("import --restore --emitted --url", url, backup).code == 0
     assert numbers(new, "invoices") == [0, 1]
     assert [line["given"] for line in admin(*command, "--partial").json_lines()] == ["sender", "ahead", "totals"]
+
+
+@pytest.mark.parametrize("max_count", [None, 2])
+def test_a_newer_backup_is_rejected_only_if_placeholders_have_the_numbers_of_its_events(
+    admin, server, backup, restore, max_count
+):
+    server.append("first", *numbered(1))
+    server.append("orders", *numbered(6))
+    server.call(lambda conn: conn.update_metadata("orders", max_count=2))
+    backup.write_text(admin("export $all").out, "utf-8")
+    new, url = restore()
+    server.call(lambda conn: conn.update_metadata("orders", max_count=max_count))
+    server.append("orders", *numbered(1))
+    backup.write_text(admin("export $all").out, "utf-8")
+    result = admin("import --restore --url", url, backup)
+    if max_count is None:
+        result.assert_fails(1, "placeholder in place of event 3 of stream 'orders'", "restore to an empty server")
+        assert numbers(new, "orders") == [4, 5]
+    else:
+        assert result.code == 0
+        assert numbers(new, "orders") == [5, 6]

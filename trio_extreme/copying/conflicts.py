@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+from trio_extreme.copying.backup import Backup
 from trio_extreme.copying.calls import last_number, run_concurrently
 from trio_extreme.copying.emitted import EmittedStreams, stream_of_parked
 from trio_extreme.copying.groups import read_groups
@@ -49,6 +50,31 @@ class Conflicts:
                 one for one in grouping.group(page) if self.selection.includes(one.stream) and one.stream not in emitted
             ]
             await run_concurrently(self._refuse_uncopied if is_reversal else self._refuse_foreign, streams)
+        await self._refuse_replaced_events()
+
+    async def _refuse_replaced_events(self) -> None:
+        """Raise `CopyStopped` if a backup shows events for which the restore of another one wrote placeholders."""
+        source = self.pair.source
+        entry = self.entry
+        # The log of a server has its hidden events too, so placeholders stand only for events that are gone for ever.
+        if not (isinstance(source, Backup) and entry and entry.has_placeholders):
+            return
+        if await source.resume_after(entry.last) is not None:
+            return
+        async for page in self.pair.target.log():
+            ends = {event.stream: event for event in page if event.type == PLACEHOLDER_TYPE}
+            await run_concurrently(self._refuse_replaced, ends.values())
+
+    async def _refuse_replaced(self, placeholder: Event) -> None:
+        source = self.pair.source
+        stream = placeholder.stream
+        number = await self.pair.numbers.find_original(stream, placeholder.number)
+        if number is None or await source.event(stream, number) is None:
+            return
+        metadata = parse_metadata(await source.last_event(metadata_stream_of(stream)))
+        if number >= await source.lost_before(stream, metadata):
+            problem = f"an earlier restore wrote a placeholder in place of event {number} of stream {stream!r}"
+            raise CopyStopped(f"{problem}, which this backup has; restore to an empty server", stream)
 
     def _find_start(self) -> Position | None:
         """Return the position in the target's log up to which it is known to fit the source."""
@@ -119,6 +145,7 @@ class Conflicts:
             raise hard_deleted(stream)
         if event := _last_real_event(changes):
             await self._refuse_other_event(event)
+            await self._refuse_other_end(changes)
         current = await self._foreign_metadata(changes)
         if current is None or (self.merge and self.entry) or await self._has_lost_its_group(stream):
             return
@@ -154,6 +181,20 @@ class Conflicts:
             )
             remedy = f"if you have swapped source and target, swap them back; if the event belongs there, use {MERGE}"
             raise CopyStopped(f"{problem}; {remedy}", stream)
+
+    async def _refuse_other_end(self, changes: Changes) -> None:
+        """Compare the source's last event if the target's stream is longer. Only the log has it if it is hidden."""
+        opposite = self.pair.opposite
+        if len(changes.events) == 1 or (opposite is not None and opposite.leaves_out):
+            return
+        stream = changes.stream
+        for last in await self.pair.source.read(stream, None, 1, backwards=True):
+            at = await self.pair.numbers.find(stream, last.number)
+            other = next((event for event in changes.events if event.original.number == at), None)
+            if other is None or other.id_bytes == last.id_bytes or PLACEHOLDER_TYPE in (other.type, last.type):
+                return
+            if self.selection.convert(last, stream) is not None:
+                raise other_event(stream, other.original.number)
 
     async def _is_shared(self, event: Event) -> bool:
         """Return whether the source has used the name of an event's stream, and no copy is known to have written it."""

@@ -98,6 +98,21 @@ class Assigner:
         await self._renumbered.add(event.stream)
         await self._numbers.record(event.stream, [Gap(event.original.number + 1, event.at)], ANY)
 
+    async def find_final_gap(self, stream: str, end: int) -> tuple[Gap, Numbering] | None:
+        """Return the unrecorded gap between the target's last event and number `end` of the source, if there is one."""
+        # In this order, as in `_look_up`.
+        following = await last_number(self._target.conn, stream) + 1
+        numbering = await self._numbers.load(stream, end)
+        return (Gap(end, following), numbering) if min(numbering.locate(end)) > following else None
+
+    async def record_final_gap(self, stream: str, end: int) -> None:
+        """Record that a stream ends with events that are left out. The copy must have passed all before `end`."""
+        while found := await self.find_final_gap(stream, end):
+            gap, numbering = found
+            if numbering.version == NO_STREAM:
+                await self._renumbered.add(stream)
+            await self._numbers.record(stream, [gap], numbering.version)
+
     async def _look_up(self, stream: str, events: Sequence[CopiedEvent]) -> Assignment | None:
         """Number the events after what the target has. Return None if the records of gaps have changed meanwhile."""
         # In this order: if no gap is recorded after the number was read, no event had been appended after one.

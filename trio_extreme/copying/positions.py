@@ -9,21 +9,22 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import AsyncIterable, Awaitable, Callable, Collection, Container, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TypeVar
 
 import trio
 
-from trio_extreme.copying.calls import WORKERS, logger, run_concurrently
+from trio_extreme.copying.calls import WORKERS, last_number, logger, run_concurrently
 from trio_extreme.copying.emitted import stream_of_parked
 from trio_extreme.copying.links import encode_link, parse_link
 from trio_extreme.copying.orphans import is_emitted_again, read_late
 from trio_extreme.copying.pair import Pair
 from trio_extreme.copying.placeholders import PLACEHOLDER_TYPE
 from trio_extreme.copying.selection import Selection, is_soft_delete, is_tombstone
-from trio_extreme.errors import CheckpointError
+from trio_extreme.errors import CheckpointError, StreamDeleted
 from trio_extreme.model.events import LINK_TYPE, Event, LogEvent
-from trio_extreme.model.metadata import is_metastream, stream_of
+from trio_extreme.model.metadata import is_metastream, metastream, stream_of
 from trio_extreme.model.values import ALL, Position
 from trio_extreme.net.waits import waiting_for
 
@@ -81,7 +82,7 @@ class Positions:
         source = self.pair.source
         target = self.pair.target
         if not await self.is_projected(stream):
-            return await self.pair.numbers.find_next(stream, checkpoint + 1) - 1
+            return await self._find_next(stream, checkpoint + 1) - 1
         if checkpoint == BEFORE_STREAM:
             return checkpoint
         before = source.pages(stream, checkpoint, backwards=True)
@@ -141,6 +142,37 @@ class Positions:
     async def wait_for_stream(self, stream: str) -> None:
         """Raise `CheckpointError` unless the target has a projected stream, or gets it soon."""
         await self._wait_for(stream, lambda: self.pair.target.last_number(stream))
+
+    async def _find_next(self, stream: str, number: int) -> int:
+        """Return the number on the target of the first event of a copied stream from `number` on.
+
+        Events that are left out at the end of a stream may have no recorded gap. If only event 0 of three is copied,
+        the target continues with number 1 where the source continues with 3.
+        """
+        pair = self.pair
+        if any(entry.leaves_out for entry in pair.entries):
+            with suppress(StreamDeleted):
+                last = await pair.source.last_number(stream)
+                if last is not None or is_soft_delete(await pair.source.last_event(metastream(stream))):
+                    # A group can start at an event that is still to be written.
+                    written = number if last is None else min(number, last + 1)
+                    if hash((stream, written - 1)) not in self.uncopied:
+                        return await self._find_end_of_copies(stream, written) + number - written
+        return await pair.numbers.find_next(stream, number)
+
+    async def _find_end_of_copies(self, stream: str, number: int) -> int:
+        """Return the number that follows the target's copies of the events before `number`."""
+        pair = self.pair
+        end = min(await pair.numbers.find_next(stream, number), await last_number(pair.target.conn, stream) + 1)
+        # Programs may have appended to the target's stream already.
+        async for page in pair.target.pages(stream, end - 1, backwards=True):
+            for event in page:
+                at = await pair.numbers.find_original(stream, event.number)
+                original = None if at is None else await pair.source.event(stream, at)
+                if original is None or original.id_bytes == event.id_bytes:
+                    return end
+                end = event.number
+        return end
 
     @property
     def _window(self) -> int:

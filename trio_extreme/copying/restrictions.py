@@ -130,12 +130,25 @@ class Restrictions:
         if streams := find_restricted(part):
             await run_concurrently(partial(add_to_list, self._target, RESTRICTED), streams)
 
-    async def copy(self) -> None:
-        """Give each listed stream the source's rights and limits, and hide what the source hides."""
-        streams = await self._find_changed()
-        if not streams:
-            return
-        has_caught_up = not any(map(_is_output, streams)) or await self._wait()
+    async def copy_outputs(self) -> set[str]:
+        """Do `copy` for the streams that projections write, if those catch up. Return the streams that are done."""
+        streams = set(filter(_is_output, await self._find_changed()))
+        if streams:
+            try:
+                await wait_for_projections(self._target)
+            except TrioExtremeError:
+                # Placing the groups gives the projections more time, and then `copy` tries again.
+                return set()
+            await self._copy_all(streams, has_caught_up=True)
+        return streams
+
+    async def copy(self, done: set[str]) -> None:
+        """Give each listed stream that is not done the source's rights and limits, and hide what the source hides."""
+        if streams := await self._find_changed() - done:
+            has_caught_up = not any(map(_is_output, streams)) or await self._wait()
+            await self._copy_all(streams, has_caught_up=has_caught_up)
+
+    async def _copy_all(self, streams: set[str], *, has_caught_up: bool) -> None:
         is_in_use = await self._is_target_in_use()
         missing: list[str] = []
 

@@ -29,7 +29,7 @@ LATE = "$copy-late"
 """Streams that are on both of these lists: they were left out at first, and so come later in the target's log."""
 
 EXPIRING = "$copy-expiring"
-"""Streams with `$maxAge`."""
+"""Streams with `$maxAge`, and streams whose `$maxCount` may cover other events because some are left out."""
 
 RESTRICTED = "$copy-restricted"
 """Streams whose names begin with `$`, and that have rights or limits of their own on the source."""

@@ -10,7 +10,8 @@ connection sent the appends again by itself, some would overtake others.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from operator import attrgetter
 
@@ -27,7 +28,7 @@ from trio_extreme.copying.record import Entry
 from trio_extreme.copying.repeats import LinkingStreams, warn_groups
 from trio_extreme.copying.restrictions import Restrictions
 from trio_extreme.copying.selection import Changes, CopiedEvent, Selection, is_soft_delete
-from trio_extreme.copying.stream_lists import RENUMBERED, NamedStreams
+from trio_extreme.copying.stream_lists import EXPIRING, RENUMBERED, NamedStreams, add_to_list
 from trio_extreme.errors import CopyStopped, StreamDeleted, WrongExpectedVersion
 from trio_extreme.model.backoff import backoff
 from trio_extreme.model.events import LINK_TYPE, LogEvent
@@ -99,9 +100,25 @@ class Writer:
                 await self.pair.numbers.refresh()
         self._finished, self._counted = self._finished + len(self._counted), set()
 
-    async def finish_left_out(self) -> None:
-        """Copy the rights and limits of the streams that are left out, and warn those who depend on emitted ones."""
-        await self._restrictions.copy()
+    async def apply_limits(self, caught_up: Callable[[], Awaitable[None]], stream: str) -> None:
+        """Hide the events that `$maxAge` or `$maxCount` hides on the source. `caught_up` waits for the copy."""
+        selection = self.selection
+        if selection.leaves_out and selection.includes(stream) and stream not in selection.emitted:
+            # Without a record of the gap, the target's own events would be taken for those that are left out.
+            last = await self.pair.source.last_number(stream)
+            with suppress(StreamDeleted):
+                if last is not None and await self._assigner.find_final_gap(stream, last + 1):
+                    await caught_up()
+                    await self._assigner.record_final_gap(stream, last + 1)
+        await self.metadata.hide_expired(stream)
+
+    async def restrict_outputs(self) -> set[str]:
+        """Copy the rights and limits of the streams that projections write. Return the streams that are done."""
+        return await self._restrictions.copy_outputs()
+
+    async def finish_left_out(self, done: set[str]) -> None:
+        """Copy the rights and limits of the other left-out streams, and warn those who depend on emitted ones."""
+        await self._restrictions.copy(done)
         await warn_groups(self.pair, self.notice)
 
     async def _attempt(self, streams: Sequence[Changes], *, keep_order: bool) -> None:
@@ -210,6 +227,7 @@ class Writer:
             raise CopyStopped(text, event.stream) from error
         self._on_too_large(text)
         self.entry.leaves_out = True
+        await add_to_list(self.pair.target, EXPIRING, event.stream)
         await self._assigner.leave_out(event)
         self._drop(event)
 
