@@ -127,6 +127,9 @@ ERRORS = [
     # The driver closes its connection, and a patch or a rebuild does not wait for a new one.
     Error("fails_in_a_task_group", "mariadb patch|rebuild", "- DatabaseUnavailable SubscriptionDropped"),
     Error("cancels_its_first_statement", "mariadb", "- DatabaseUnavailable SubscriptionDropped PendingRollbackError"),
+    # With SQLAlchemy, a cancelled statement is a transient error, which a listener retries and a patch raises.
+    Error("cancels_its_first_statement", "alchemy patch|rebuild", "- DatabaseUnavailable"),
+    Error("cancels_its_first_statement", "alchemy", "-"),
     # The cancellation may reach the server while the statement runs.
     Error("cancels_its_first_statement", "postgres", f"- {_ABORTED}"),
     # `contextlib` assigns to the exception's `__traceback__`.
