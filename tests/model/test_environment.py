@@ -72,8 +72,6 @@ def test_a_variable_turns_verification_on_again():
         ("URL", "eventstore://admin:hunter@db"),
         ("URL", "ConnectTo=tcp://admin:hunter@db:1113"),
         ("URL", "db"),
-        ("HOST", "db"),
-        ("NODES", "a:2113,b:2113"),
     ],
 )
 def test_an_address_in_quotes_is_told_so(name, address, quote):
@@ -84,3 +82,7 @@ def test_an_address_in_quotes_is_told_so(name, address, quote):
 
 def test_a_password_may_be_in_quotes():
     assert Settings.from_env({"TRIO_EXTREME_USERNAME": "a", "TRIO_EXTREME_PASSWORD": "'b'"}).password == "'b'"
+
+
+def test_a_host_in_quotes_does_not_stop_a_program_that_never_uses_it():
+    assert Settings.from_env({"TRIO_EXTREME_URL": "eventstore://db", "TRIO_EXTREME_HTTP_HOST": '"web"'}).host == "db"
