@@ -510,3 +510,9 @@ async def test_the_guide_adds_one_model_and_rebuilds_another_while_writes_go_on(
     async with run_listeners(listener):
         await listener.reached(await conn.head())
     assert sorted(rows_in(path).split()) == sorted(f"{name}{number}" for name in "abc" for number in range(20))
+
+
+def test_blocking_models_need_the_blocking_class():
+    # A call of the result from blocking code would only create a coroutine.
+    with pytest.raises(InvalidArgument, match=r"write blocking\.Handlers\.all"):
+        Handlers.all(Handlers(), blocking.Handlers())
