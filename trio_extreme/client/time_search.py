@@ -28,7 +28,7 @@ async def search_stream(read: Callable[..., StreamReader], last: int, time: date
             high = middle
             first_new = found[0].number if found else None
         middle = (low + high) // 2
-    return low if first_new is None else first_new
+    return low if first_new is None else first_new  # noqa: ASYNC910 - it follows a read
 
 
 async def search_log(backwards: LogReader, time: datetime) -> Position:
