@@ -219,6 +219,7 @@ def _classify_sqlite(error: BaseException) -> Cause:
 
 def unwrap(error: BaseException) -> BaseException:
     """Return the driver's error inside one of SQLAlchemy or Django, or else this one."""
+    cause = error
     for cause in causes_of(error):
         if _package(cause) not in _FRAMEWORKS:
             break
