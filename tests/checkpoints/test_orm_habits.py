@@ -286,6 +286,7 @@ def test_scalar_cannot_commit(driver, start, shop):
 def test_a_heartbeat_does_not_abort_a_copy(driver, start, shop):
     class Download:
         def read(self, size):
+            # The COPY has to last beyond the first heartbeat, which the store times with the real clock.
             time.sleep(0.05)
             return next(lines, "")
 

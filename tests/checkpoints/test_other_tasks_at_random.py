@@ -64,6 +64,7 @@ class Workload:
 
     def _in_thread(self, db, statement):
         if statement.delay:
+            # So that the statement meets the end of its handler at a random stage.
             time.sleep(statement.delay)
         self._send(db, statement)
         self.succeeded.add(statement.row)
