@@ -164,3 +164,18 @@ async def test_the_named_port_is_used_without_the_extra_grpc(node, other, monkey
     async with open_admin(NAMED, connect=network({24401: web_of(node), 2113: web_of(other)})) as admin:
         await admin.create_user("billing", "a-password")
     assert (await has_user(node), await has_user(other)) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("settings", "http_port"),
+    [
+        (Settings.from_url(URL).replace(port=1113), 24401),
+        (Settings.from_url(URL).replace(port=1114).replace(port=1113), 24401),
+        (Settings.from_url(URL, port=1113), 24401),
+        (Settings.from_env({"TRIO_EXTREME_URL": URL, "TRIO_EXTREME_PORT": "1113"}), 24401),
+        (Settings.from_url(URL, port=24402).replace(http_port=24403, port=24403).replace(port=1113), 24403),
+    ],
+)
+def test_a_change_to_tcp_in_two_steps_keeps_the_web_port(settings, http_port):
+    tcp = settings.replace(grpc=False)
+    assert (tcp.port, tcp.http_port) == (1113, http_port)

@@ -14,6 +14,8 @@ class Spelling(NamedTuple):
     options: Mapping[str, str] = {}
     #: What follows the `?` of a URL. It has the names of files, which the settings do not keep, and never a secret.
     query: str = ""
+    #: The `http_port` that was given, if that setting has followed `port` since.
+    http_port: int | None = None
 
     def name(self, setting: str) -> str:
         """Return the name under which the user has given a setting, or would give it."""
@@ -28,4 +30,5 @@ class Spelling(NamedTuple):
 
     def without(self, settings: Collection[str]) -> Spelling:
         """Return the spelling after the program has overridden these settings by their own names."""
-        return self._replace(options={name: text for name, text in self.options.items() if name not in settings})
+        options = {name: text for name, text in self.options.items() if name not in settings}
+        return self._replace(options=options, http_port=None if "http_port" in settings else self.http_port)
