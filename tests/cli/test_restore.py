@@ -234,18 +234,20 @@ def test_an_import_keeps_the_truncation_of_a_stream_that_keeps_its_numbers(admin
     assert numbers(other, "s") == [3, 4]
 
 
-def test_an_import_deletes_no_stream_that_has_events(admin, server, other):
+@pytest.mark.parametrize(("options", "length"), [("", 2), ("--no-delete", 1)])
+def test_an_import_keeps_a_longer_stream_and_with_no_delete_any_that_has_events(admin, server, other, options, length):
     # More than other notices name, and one that looks like an option.
     carts = ["-cart", *(f"cart-{number:02}" for number in range(11))]
     for stream in (*carts, "unused"):
         server.append(stream, *numbered(1))
         server.delete(stream, hard=False)
     for stream in carts:
-        other.append(stream, *numbered(2))
+        other.append(stream, *numbered(length))
     other.call(lambda conn: conn.update_metadata("cart-00", max_count=5))
-    result = admin("import --url", other.admin_url, stdin=admin("export $all").out)
+    result = admin(f"import {options} --url", other.admin_url, stdin=admin("export $all").out)
     assert result.values("stream") == [("$$unused",)]
-    assert [numbers(other, stream) for stream in carts] == [[0, 1]] * len(carts)
+    assert "has deleted" not in result.err
+    assert [numbers(other, stream) for stream in carts] == [list(range(length))] * len(carts)
     assert other.call(lambda conn: conn.get_metadata("cart-00")) == StreamMetadata(max_count=5)
     commands = result.err.partition("deletes 12 streams with events on this server")[2].splitlines()[1:]
     assert len(commands) == len(carts)
@@ -259,7 +261,25 @@ def test_an_import_suggests_no_deletion_of_a_stream_that_the_input_recreates(adm
     server.append("cart", *numbered(1))
     deletion = {"stream": "$$cart", "type": "$metadata", "data": {"$tb": 2**63 - 1}}
     text = "\n".join(json.dumps({"id": str(uuid4()), "type": "x"} | line) for line in (deletion, last))
-    assert admin("import", stdin=text).err == "1 event imported\n"
+    assert admin("import --no-delete", stdin=text).err == "1 event imported\n"
+
+
+@pytest.mark.parametrize("is_incremental", [False, True])
+def test_repeated_imports_carry_a_soft_delete_to_a_mirror(admin, server, other, is_incremental):
+    server.append("cart", *numbered(2))
+    assert admin("import --url", other.admin_url, stdin=admin("export $all").out).code == 0
+    server.delete("cart", hard=False)
+    exported = admin("export $$cart" if is_incremental else "export $all").out
+    result = admin("import --url", other.admin_url, stdin=exported)
+    assert result.code == 0
+    assert "has deleted 1 stream with events on this server ('cart')" in result.err
+    assert other.call(lambda conn: conn.last_number("cart")) is None
+
+
+def test_no_delete_does_not_go_with_a_restore(admin):
+    result = admin("import --restore --no-delete", stdin="")
+    assert result.code == 2
+    assert "--no-delete does not go with --restore" in result.err
 
 
 @pytest.mark.parametrize("options", ["--batch 2", "--restore"])
