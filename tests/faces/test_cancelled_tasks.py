@@ -1,6 +1,8 @@
 """Programs cancel tasks without awaiting them, cancel all tasks at once, and cancel the task of a handler."""
 
 import asyncio
+import subprocess
+import sys
 from contextlib import suppress
 from math import inf
 
@@ -184,3 +186,43 @@ async def test_a_cancelled_subscription_ends_although_events_are_ready(settings)
         await anext(events)
         events.cancel()
         assert [event async for event in events] == []
+
+
+CLOSING_ITS_LOOP = """
+import asyncio, time
+from trio_extreme import ListenerState, MemoryCheckpoints, NewEvent, Skip, aio, blocking
+from trio_extreme.testing import serve_event_store
+
+async def handle(event):
+    pass
+
+with serve_event_store() as node, blocking.open_connection(node.connection_string) as writer:
+    writer.create_persistent("people", "group")
+    writer.append("people", NewEvent("Born"))
+    conn = aio.open_connection(node.connection_string)
+    listener = aio.{listener}
+    loop = asyncio.new_event_loop()
+    task = loop.create_task(listener.run())
+    while not listener.status.handled:
+        loop.run_until_complete(asyncio.sleep(0.01))
+    loop.close()
+    writer.append("people", NewEvent("Born"))
+    while listener.status.state is not ListenerState.STOPPED:
+        time.sleep(0.01)
+    print(listener.status.handled)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "listener",
+    [
+        'Listener(conn, "people", handle, checkpoints=MemoryCheckpoints(), on_error=Skip())',
+        'GroupListener(conn, "people", "group", handle, on_error=Skip())',
+    ],
+)
+def test_a_listener_whose_loop_is_closed_stops_and_skips_no_event(listener):
+    program = CLOSING_ITS_LOOP.format(listener=listener)
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True)
+    assert "skipped" not in done.stderr
+    assert done.stdout == "1\n"
