@@ -254,6 +254,28 @@ async def test_a_filtered_group_loses_the_events_before_its_checkpoint_with_a_no
     assert letters(await consume(servers.new, ALL, "safe")) == "abc"
 
 
+@pytest.mark.parametrize("version", ["26.1"])
+async def test_a_filtered_group_whose_checkpoint_has_moved_on_the_target_is_reported(grpc_source):
+    servers = grpc_source
+    await servers.old.create_persistent(ALL, "g", EAGER.replace(start_from=START), filter=Filter.by_stream("order-"))
+    await place(servers.old, "a")
+    await servers.cut_over()
+    await place(servers.old, "bc")
+    await consume(servers.old, ALL, "g")
+    await servers.cut_over()
+    await servers.new.append("unwanted", events(*["Other"] * 10))
+    await trio.sleep(3)
+    servers.notices.clear()
+    await servers.cut_over()
+    assert sum("'g' of '$all' is not updated" in notice for notice in servers.notices) == 1
+
+    await servers.new.delete_persistent(ALL, "g")
+    servers.notices.clear()
+    await servers.cut_over()
+    assert not any("is not updated" in notice for notice in servers.notices)
+    assert letters(await consume(servers.new, ALL, "g")) in ("", "c")
+
+
 # As this version, the node moves no checkpoint past events that wait.
 @pytest.mark.parametrize(("source_version", "version"), [("22.10", "22.10")])
 @pytest.mark.slow
