@@ -66,6 +66,8 @@ def test_the_output_begins_with_the_first_event_from_then_on(admin, command, exp
         ("2025-01-06 --backwards", "leave out --backwards"),
         ("2025-13-06", "A time looks like"),
         ("2025-01-06+09:00", "A time looks like"),
+        ("2025-01-06T08.30", "A time looks like"),
+        ("2025-01-06T08:30,5", "A time looks like"),
     ],
 )
 def test_a_wrong_use_is_explained(cli, options, remedy):
