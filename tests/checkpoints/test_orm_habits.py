@@ -6,6 +6,7 @@ import threading
 import time
 from contextlib import closing
 
+import psycopg
 import pytest
 import sqlalchemy
 from sqlalchemy import NullPool, insert, orm, text
@@ -28,6 +29,15 @@ SLEEPING = "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
 SLOW_ORDERS = """
     CREATE FUNCTION pause() RETURNS trigger AS 'BEGIN PERFORM pg_sleep(0.4); RETURN NEW; END' LANGUAGE plpgsql;
     CREATE TRIGGER pause BEFORE INSERT ON orders FOR EACH ROW EXECUTE FUNCTION pause()
+"""
+FAIL_ONCE = """
+    CREATE SEQUENCE attempts;
+    CREATE FUNCTION fail_once() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+        IF nextval('attempts') = 1 THEN RAISE deadlock_detected; END IF;
+        RETURN NEW;
+    END $$;
+    CREATE CONSTRAINT TRIGGER fail_once AFTER INSERT ON seen INITIALLY {when}
+    FOR EACH ROW EXECUTE FUNCTION fail_once()
 """
 
 
@@ -387,3 +397,53 @@ def test_a_rebuild_leaves_the_callers_manual_transaction_alone(driver, settings,
         listener.rebuild(lambda _: None)
         own.commit()
     assert shop.rows() == [7]
+
+
+# --- options and hooks
+
+
+@each_driver(ALCHEMY)
+@batches
+def test_a_connections_option_does_not_override_the_statements_of_later_events(driver, start, shop, dsn, batch):
+    def handle(number, db):
+        tenant = {"schema_translate_map": {None: "tenant"}}
+        statement = insert(Seen).values(number=number)
+        if number == 0:
+            db.connection(execution_options=tenant)
+        db.execute(statement.execution_options(**tenant) if number == 1 else statement)
+
+    with closing(psycopg.connect(dsn, autocommit=True)) as db:
+        db.execute("CREATE SCHEMA tenant; CREATE TABLE tenant.seen (number int)")
+    shop.append(3)
+    start(plain(driver, handle), batch=batch).until_at(2)
+    assert shop.query("SELECT number FROM tenant.seen ORDER BY number") == [(0,), (1,)]
+    assert shop.rows() == [2]
+
+
+class StorageError(Exception):
+    pass
+
+
+@each_driver(ALCHEMY)
+@pytest.mark.parametrize("place", ["execute", "scalar", "exec_driver_sql", "commit"])
+def test_a_deadlock_skips_no_event_although_a_hook_of_the_engine_replaces_its_error(driver, start, shop, dsn, place):
+    def replace_error(context):
+        raise StorageError
+
+    def handle(number, db):
+        sql = f"INSERT INTO seen VALUES ({number}) RETURNING 1"  # noqa: S608
+        method = getattr(db.connection(), "execute" if place == "commit" else place)
+        method(sql if place == "exec_driver_sql" else text(sql))
+
+    with closing(psycopg.connect(dsn, autocommit=True)) as db:
+        db.execute(FAIL_ONCE.format(when="DEFERRED" if place == "commit" else "IMMEDIATE"))
+    engine = driver.engine(dsn, poolclass=NullPool)
+    sqlalchemy.event.listen(getattr(engine, "sync_engine", engine), "handle_error", replace_error)
+    shop.append(2)
+    options = {"store": SqlAlchemyCheckpoints(engine), "on_error": Skip()}
+    replica = start(plain(driver, handle), **options)
+    if place == "commit":
+        assert isinstance(replica.until_failed(), CheckpointError)
+        replica = start(plain(driver, handle), **options)
+    replica.until_at(1)
+    assert shop.rows() == [0, 1]

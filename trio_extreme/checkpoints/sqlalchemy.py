@@ -25,7 +25,7 @@ class SqlAlchemyCheckpoints(DriverStore[Any]):
     session class, options and hooks. With the asyncio API (`aio`), `engine` must be async, and `db` is an
     `AsyncSession`. With the blocking API, `db` is a `Session`.
 
-    Each event gets a new session, which the listener flushes and commits together with the checkpoint. The session's
+    Each event gets an empty session, which the listener flushes and commits together with the checkpoint. The session's
     `after_commit` hooks run after that commit. If a hook raises an exception, the listener fails with
     `CheckpointError`. With `Retry`, an `OSError` is only logged, unless it keeps recurring.
 
