@@ -1,9 +1,9 @@
 """Sends a copy's appends without waiting for each response, and still keeps the order of the log.
 
 A rejected append does not stop those behind it, which would then overtake it. So the next append may follow at once
-only if a rejection would mean that the event's number is already filled. That holds for a single small event: it is
-rejected only if another running copy has written that event, or a filler for it (`placeholders.py`). After any other
-append, the copy waits for the response.
+only if a rejection would mean that nothing is missing. That holds for an append of one event below 64 KiB, which no
+server rejects for its size. It is rejected only if another running copy has already used that event number. After any
+other append, the copy waits for the response.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
 """Finds orphans: streams that a projection has written, and whose projection is gone.
 
-Nobody will emit the events of an orphan again, so it is copied like any other stream. The exception is a stream that
-the target's projection has written before it was deleted, because its event numbers are already taken there.
+Nobody will emit the events of an orphan again, so it is copied like any other stream. The exception is a stream that a
+projection has already written on the target, because its event numbers are taken there.
 
-A copy adds an orphan to a list on the target before it writes to that stream. Once the stream's events are truncated,
-only that list tells a later run that they were copied, and not emitted.
+A later run recognises a copied orphan by comparing the ids of its events on both servers. That fails if a retention
+limit has hidden those events. So a copy also adds each orphan to a list on the target, before it writes to that stream.
 """
 
 from __future__ import annotations
