@@ -147,6 +147,7 @@ def options():
         "Retry": {"times": 7, "then": te.Skip()},
         "ScavengeResult": {"status": build(te.ScavengeStatus)},
         "Settings": {"nodes": ["one:2113", "two:2113"], "credentials": te.Credentials("ana", "secret")},
+        "Snapshots": {"state": Lent, "every": 50},
         "Statistics": {"subscriptions": (build(te.SubscriptionStatistics),)},
         "StreamMetadata": {"max_count": 5, "max_age": timedelta(hours=1), "acl": acl, "custom": {"a": 1}},
         "SubscriptionDropped": {"reason": te.DropReason.OVERFLOW},
