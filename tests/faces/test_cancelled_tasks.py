@@ -208,7 +208,7 @@ with serve_event_store() as node, blocking.open_connection(node.connection_strin
     loop.close()
     writer.append("people", NewEvent("Born"))
     while listener.status.state is not ListenerState.STOPPED:
-        time.sleep(0.01)
+        time.sleep(0.01)  # without a loop, nothing can await the listener
     print(listener.status.handled)
 """
 
