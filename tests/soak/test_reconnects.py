@@ -19,14 +19,10 @@ PATIENCE = 100
 """Seconds that all of it may take on a busy machine."""
 FEW = 20
 """Objects of a kind that may be there by chance: a page under way, a traceback of one more step."""
-TIMEOUT = 2.2
+SETTLING = 2.2
 """Seconds; a little more than the node's heartbeat interval."""
-SHORT_TIMEOUTS = {
-    "reconnect_delay": 0,
-    "connect_timeout": TIMEOUT,
-    "identify_timeout": TIMEOUT,
-    "attempt_timeout": TIMEOUT,
-}
+ENOUGH_TO_PRUNE = 10_000
+"""Trio prunes the deadlines of finished cancel scopes when it has about a thousand."""
 
 
 class Consumers:
@@ -85,8 +81,11 @@ async def reconnect(node, consumers, times):
 
 async def quiet_census(node):
     """Return the counts after everything has settled."""
-    # Trio keeps a cancel scope that was left until its deadline has passed.
-    await trio.sleep(TIMEOUT)
+    # Trio keeps a finished cancel scope until it prunes them all, so their number rises and falls by chance.
+    for _ in range(ENOUGH_TO_PRUNE):
+        with trio.move_on_after(PATIENCE):  # noqa: ASYNC100 - only the deadline matters
+            pass
+    await trio.sleep(SETTLING)
     node.faults.history.clear()
     return take_census()
 
@@ -96,7 +95,7 @@ async def test_a_thousand_reconnects_leave_nothing_behind(caplog):
     # pytest keeps log messages.
     caplog.set_level(logging.ERROR, "trio_extreme")
     with trio.fail_after(PATIENCE):
-        async with open_node() as node, open_connection(node.settings.replace(**SHORT_TIMEOUTS)) as conn:
+        async with open_node() as node, open_connection(node.settings.replace(reconnect_delay=0)) as conn:
             await conn.append(STREAM, NewEvent("placed"))
             async with consuming(conn) as consumers:
                 await reconnect(node, consumers, WARM_UP)
