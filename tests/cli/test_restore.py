@@ -234,8 +234,15 @@ def test_an_import_keeps_the_truncation_of_a_stream_that_keeps_its_numbers(admin
     assert numbers(other, "s") == [3, 4]
 
 
+@pytest.fixture(params=["TCP", "gRPC"])
+def url(request, other, grpc):
+    return grpc if request.param == "gRPC" else other.admin_url
+
+
 @pytest.mark.parametrize(("options", "length"), [("", 2), ("--no-delete", 1)])
-def test_an_import_keeps_a_longer_stream_and_with_no_delete_any_that_has_events(admin, server, other, options, length):
+def test_an_import_keeps_a_longer_stream_and_with_no_delete_any_that_has_events(
+    admin, server, other, url, *, options, length
+):
     # More than other notices name, and one that looks like an option.
     carts = ["-cart", *(f"cart-{number:02}" for number in range(11))]
     for stream in (*carts, "unused"):
@@ -244,7 +251,7 @@ def test_an_import_keeps_a_longer_stream_and_with_no_delete_any_that_has_events(
     for stream in carts:
         other.append(stream, *numbered(length))
     other.call(lambda conn: conn.update_metadata("cart-00", max_count=5))
-    result = admin(f"import {options} --url", other.admin_url, stdin=admin("export $all").out)
+    result = admin(f"import {options} --url", url, stdin=admin("export $all").out)
     assert result.values("stream") == [("$$unused",)]
     assert "has deleted" not in result.err
     assert [numbers(other, stream) for stream in carts] == [list(range(length))] * len(carts)
@@ -265,12 +272,12 @@ def test_an_import_suggests_no_deletion_of_a_stream_that_the_input_recreates(adm
 
 
 @pytest.mark.parametrize("is_incremental", [False, True])
-def test_repeated_imports_carry_a_soft_delete_to_a_mirror(admin, server, other, is_incremental):
+def test_repeated_imports_carry_a_soft_delete_to_a_mirror(admin, server, other, url, is_incremental):
     server.append("cart", *numbered(2))
-    assert admin("import --url", other.admin_url, stdin=admin("export $all").out).code == 0
+    assert admin("import --url", url, stdin=admin("export $all").out).code == 0
     server.delete("cart", hard=False)
     exported = admin("export $$cart" if is_incremental else "export $all").out
-    result = admin("import --url", other.admin_url, stdin=exported)
+    result = admin("import --url", url, stdin=exported)
     assert result.code == 0
     assert "has deleted 1 stream with events on this server ('cart')" in result.err
     assert other.call(lambda conn: conn.last_number("cart")) is None

@@ -196,7 +196,7 @@ from trio_extreme.testing import serve_event_store
 async def handle(event):
     pass
 
-with serve_event_store() as node, blocking.open_connection(node.connection_string) as writer:
+with serve_event_store(version="{version}") as node, blocking.open_connection(node.connection_string) as writer:
     writer.create_persistent("people", "group")
     writer.append("people", NewEvent("Born"))
     conn = aio.open_connection(node.connection_string)
@@ -221,8 +221,9 @@ with serve_event_store() as node, blocking.open_connection(node.connection_strin
         'GroupListener(conn, "people", "group", handle, on_error=Skip())',
     ],
 )
-def test_a_listener_whose_loop_is_closed_stops_and_skips_no_event(listener):
-    program = CLOSING_ITS_LOOP.format(listener=listener)
+@pytest.mark.parametrize("version", ["4.1.1", "26.1"])
+def test_a_listener_whose_loop_is_closed_stops_and_skips_no_event(listener, version):
+    program = CLOSING_ITS_LOOP.format(listener=listener, version=version)
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True)
     assert "skipped" not in done.stderr
     assert done.stdout == "1\n"
