@@ -43,6 +43,9 @@ class Program:
         try:
             return self.process.wait(TIMEOUT)
         except subprocess.TimeoutExpired as error:
+            # `faulthandler` writes each process's stacks to the log. Celery's workers have their own use for SIGABRT.
+            os.killpg(self.process.pid, signal.SIGBUS)
+            time.sleep(1)  # The workers are not children of this process, so it cannot wait for them.
             error.add_note(self.log)
             raise
 
@@ -51,7 +54,7 @@ class Program:
 def running(folder, variables, *arguments, **options):
     """Run `python -m`, or uWSGI, in a folder. At the end, the process is killed with its workers."""
     require(needs_signals)
-    environment = os.environ | variables | {"PYTHONPATH": str(ROOT)}
+    environment = os.environ | variables | {"PYTHONPATH": str(ROOT), "PYTHONFAULTHANDLER": "1"}
     command = [sys.executable, "-m", *arguments]
     if arguments[0] == "uwsgi":
         command = [Path(sys.executable).with_name("uwsgi"), "--virtualenv", sys.prefix, *arguments[1:]]
