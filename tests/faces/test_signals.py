@@ -117,6 +117,15 @@ def exit_from_aio_listener(settings, moment):
     return handled[-1]
 
 
+@pytest.fixture
+def _no_garbage_collection():
+    """A collection runs the finalizers of earlier programs at any moment, and Python drops an exit raised in them."""
+    gc.disable()
+    yield
+    gc.enable()
+
+
+@pytest.mark.usefixtures("_no_garbage_collection")
 def test_an_exit_at_any_moment_ends_a_program_with_a_busy_aio_listener(settings):
     write(settings, 30)
     for moment in count(1):
