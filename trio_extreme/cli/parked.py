@@ -13,8 +13,8 @@ import click
 from trio_extreme.cli.shared.closed_pipe import ClosedPipe
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.cli.shared.event_json import created_text, dump, parked_keys, to_line
-from trio_extreme.cli.shared.options import json_option, parse_stream, stream_argument
-from trio_extreme.cli.shared.output import counted, notice, wants_json, write, write_result, write_text
+from trio_extreme.cli.shared.options import BracketedArgument, json_option, parse_stream, stream_argument
+from trio_extreme.cli.shared.output import counted, notice, quote, wants_json, write, write_result, write_text
 from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import url_option
 from trio_extreme.client.connection import Connection
@@ -43,8 +43,8 @@ def _parse_numbers(text: str) -> range:
 
 @click.command(epilog=_EPILOG)
 @stream_argument
-@click.argument("action", type=click.Choice(["replay"]), required=False, metavar="[replay")
-@click.argument("numbers", type=_parse_numbers, nargs=-1, metavar="N...]")
+@click.argument("action", type=click.Choice(["replay"]), required=False, metavar="[replay", cls=BracketedArgument)
+@click.argument("numbers", type=_parse_numbers, nargs=-1, metavar="N...]", cls=BracketedArgument)
 @click.option("--show", type=click.IntRange(min=0), metavar="N", help="Print all of the event behind link N.")
 @click.option("--to", type=parse_stream, metavar="TARGET", help="The stream to which replay appends.")
 @json_option
@@ -82,16 +82,26 @@ async def parked(
 
 async def _list(conn: Connection, stream: str) -> None:
     found = 0
+    others = 0
     try:
         async for event in conn.read_stream(stream, require_master=True):
-            found += 1
             keys: dict[str, Any] = {"parked": (event.link or event).number} | _identity(event) | _reason(event)
             which = f"{keys['parked']}  {keys['stream']}/{keys['number']}  {keys['type'] or 'gone'}"
-            await write_result(keys, f"{which}  {keys['added'][:19]}Z  {keys['error'] or '?'}: {keys['reason'] or ''}")
+            why = ": ".join(filter(None, [keys["error"], keys["reason"]]))
+            if why:
+                found += 1
+            else:
+                others += 1
+            await write_result(keys, f"{which}  {keys['added'][:19]}Z  {why or '(not parked by a listener)'}")
     except StreamNotFound:
         notice(f"nothing is parked: stream {stream!r} does not exist. It must be the name that is given to Park()")
         return
     notice(f"{found:,} parked; replay leaves them here" if found else "nothing is parked")
+    if others:
+        notice(
+            f"stream {stream!r} has {counted(others, 'event')} that no listener has parked. Pass the name that is "
+            f"given to Park(), or for a persistent subscription run: trio-extreme group parked {quote(stream)} GROUP"
+        )
 
 
 async def _show(event: Event) -> None:

@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from trio_extreme.cli.shared.options import Decorator, as_bad_parameter, combine, flag_of, with_option_names
+from trio_extreme.cli.shared.output import quote
 from trio_extreme.client.validation import check_group
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.groups import ConsumerStrategy, PersistentSettings
@@ -28,7 +29,8 @@ def _parse_start(text: str) -> int | Place | Position:
 
 def _parse_strategy(text: str) -> ConsumerStrategy:
     for strategy in ConsumerStrategy:
-        if strategy.lower() == text.lower():
+        # The help shows the default by the name of its member, such as ROUND_ROBIN.
+        if text.lower() in (strategy.lower(), strategy.name.lower()):
             return strategy
     raise click.BadParameter(f"it must be one of {_STRATEGIES}, not {text!r}.")
 
@@ -84,4 +86,19 @@ def parse_group(name: str) -> str:
         return check_group(name)
 
 
-group_argument = click.argument("group", type=parse_group, metavar="GROUP")
+class _GroupArgument(click.Argument):
+    """Shows the right call to a user who has pasted STREAM::GROUP from `group list`."""
+
+    def process_value(self, ctx: click.Context, value: Any) -> Any:
+        try:
+            return super().process_value(ctx, value)
+        except click.MissingParameter:
+            # Both names may contain the separator, so the split is only a suggestion.
+            stream, _, group = str(ctx.params.get("stream")).rpartition("::")
+            if not (stream and group):
+                raise
+            call = f"{ctx.command_path} {quote(stream)} {quote(group)}"
+            raise click.UsageError(f"the stream and the group are two arguments: {call}", ctx) from None
+
+
+group_argument = click.argument("group", cls=_GroupArgument, type=parse_group, metavar="GROUP")

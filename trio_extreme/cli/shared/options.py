@@ -17,6 +17,13 @@ from trio_extreme.model.values import ALL, ANY, MAX_NUMBER, NO_STREAM, STREAM_EX
 Decorator: TypeAlias = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 
+class BracketedArgument(click.Argument):
+    """An argument whose `metavar` opens or closes brackets around several arguments. Errors name it without them."""
+
+    def get_error_hint(self, ctx: click.Context | None) -> str:  # noqa: ARG002 - click's name
+        return repr(self.human_readable_name.strip("[]."))
+
+
 def combine(*decorators: Decorator) -> Decorator:
     """Return one decorator that works like these, written one above the other."""
 

@@ -1,0 +1,91 @@
+"""`group update --keep` changes only the settings that it names."""
+
+import re
+
+import pytest
+
+from tests.cli.shell import run
+from trio_extreme import ALL, START, ConsumerStrategy, NewEvent, PersistentSettings
+
+UNUSUAL = (
+    "--resolve-link-tos --message-timeout 1.001 --max-retry-count 0 --named-consumer-strategy Pinned "
+    "--subscriber-max-count 3 --checkpoint-after-time 0 --checkpoint-min-count 2 --checkpoint-max-count 7 "
+    "--buffer-size 900 --read-batch-size 30 --live-buffer-size 77 --record-statistics"
+)
+
+
+@pytest.fixture
+def server_options():
+    return {"version": "23.10", "projections": True}
+
+
+def url_of(server, protocol, user="admin"):
+    if protocol == "grpc":
+        return f"esdb://{user}:changeit@127.0.0.1:{server.http_port}?tls=false"
+    return server.admin_url.replace("admin:", f"{user}:")
+
+
+def settings_of(stream, *options):
+    return run("group info", stream, "mail", *options).json()["settings"]
+
+
+@pytest.mark.parametrize("user", ["admin", "ops"])
+@pytest.mark.parametrize(("protocol", "stream"), [("tcp", "orders"), ("grpc", "orders"), ("grpc", ALL)])
+def test_only_the_named_settings_change(server, monkeypatch, protocol, stream, user):
+    monkeypatch.setenv("TRIO_EXTREME_URL", url_of(server, protocol, user))
+    server.append("orders", NewEvent("Placed"))
+    start = server.call(lambda conn: anext(conn.read_all(backwards=True, count=1))).position if stream == ALL else 5
+    assert run(f"group create {stream} mail {UNUSUAL} --start-from {start}").code == 0
+    before = settings_of(stream)
+    # The first value is the default, and the second is valid only with the kept buffer size.
+    result = run(f"group update {stream} mail --keep --max-retry-count 10 --read-batch-size 600")
+    assert result.json()["result"] == "updated"
+    assert settings_of(stream) == before | {"max_retry_count": 10, "read_batch_size": 600}
+
+
+def test_a_conflict_with_a_kept_setting_changes_nothing(admin):
+    admin(f"group create orders mail {UNUSUAL}")
+    before = settings_of("orders")
+    admin("group update orders mail --keep --checkpoint-min-count 8").assert_fails(2, "--checkpoint-max-count (7)")
+    admin("group update orders other --keep").assert_fails(1, "has no group 'other'")
+    assert settings_of("orders") == before
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("user", "code", "changes"), [("admin", 0, {"message_timeout": 60}), ("ops", 3, {})])
+def test_without_the_web_interface_only_an_admin_can_keep(admin, server, closed_port, *, user, code, changes):
+    admin(f"group create orders mail {UNUSUAL}")
+    before = settings_of("orders")
+    url = f"eventstore://{user}:changeit@{server.address}?http_port={closed_port}&operation_timeout=1"
+    assert admin("group update orders mail --keep --message-timeout 60 --url", url).code == code
+    assert settings_of("orders") == before | changes
+
+
+def test_settings_that_the_library_rejects_are_not_replaced_by_defaults(admin, server):
+    # Other clients allow this.
+    settings = PersistentSettings()
+    object.__setattr__(settings, "checkpoint_max_count", 1)
+    server.call(lambda conn: conn.create_persistent("orders", "mail", settings))
+    admin("group update orders mail --keep --message-timeout 60").assert_fails(1, "without --keep")
+    assert settings_of("orders") is None
+    admin("group update orders mail --message-timeout 60")
+    assert settings_of("orders")["message_timeout"] == 60
+
+
+def test_the_command_in_the_warning_brings_the_events_back(admin, server):
+    settings = PersistentSettings(start_from=START, resolve_link_tos=True)
+    server.call(lambda conn: conn.create_persistent("$ce-order", "mail", settings))
+    warning = admin("group update $ce-order mail --message-timeout 60 --start-from start").err
+    (command,) = re.findall("`(.+)`", warning)
+    assert "delivers links" not in admin(command, "$ce-order", "mail").err
+    server.append("order-1", NewEvent("Placed"))
+    assert admin("watch $ce-order --group mail --count 1").json()["type"] == "Placed"
+    assert settings_of("$ce-order")["message_timeout"] == 60
+
+
+def test_every_default_in_the_help_is_accepted(admin):
+    entries = [" ".join(entry.split()) for entry in re.split(r"\n  (?=--)", admin("group create --help").out)]
+    defaults = dict(pair for entry in entries for pair in re.findall(r"^(--\S+).*\[default: (\S+)\]", entry))
+    assert "--named-consumer-strategy" in defaults
+    assert admin("group create orders mail", *map("=".join, defaults.items())).code == 0
+    assert settings_of("orders")["named_consumer_strategy"] == ConsumerStrategy.ROUND_ROBIN
