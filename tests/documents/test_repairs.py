@@ -1,4 +1,4 @@
-"""What docs/operations/changes.md says about repairing a read model, and about what does not repair it."""
+"""What docs/reference/in-place-changes.md says about repairing a read model, and about what does not repair it."""
 
 import pytest
 
@@ -29,15 +29,15 @@ async def write_and_handle(conn, store, *streams):
 
 
 async def test_the_recipe_repairs_one_stream_and_no_other(event_store_connection, tmp_path):
-    (source,) = [code for code in blocks_of("changes", "python") if "repair_order_7" in code]
+    (source,) = [code for code in blocks_of("in-place-changes", "python") if "repair_order_7" in code]
     names = {"conn": event_store_connection}
     exec(source, names)  # noqa: S102 - our own guide
     model = SqliteModel(tmp_path / "items.db")
     store = SqliteCheckpoints(model.path, setup=SETUP)
     await write_and_handle(event_store_connection, store, "order-7", "order-70")
-    model.query("UPDATE items SET number = -1")
+    model.query("UPDATE items SET number = 9")
     await names["repair_order_7"](store, add_item)
-    assert model.query(ITEMS) == [("order-7", 0), ("order-7", 1), ("order-70", -1), ("order-70", -1)]
+    assert model.query(ITEMS) == [("order-7", 0), ("order-7", 1), ("order-70", 9), ("order-70", 9)]
 
 
 @pytest.mark.postgres

@@ -487,10 +487,10 @@ async def test_the_guide_adds_one_model_and_rebuilds_another_while_writes_go_on(
             await trio.sleep(0.1)
             await models[name](event, db)
 
-        (source,) = [code for code in blocks_of("read-models", "python") if "def refill" in code]
+        (source,) = [code for code in blocks_of("in-place-changes", "python") if "def refill" in code]
         names = {}
-        exec(source.replace("FROM daily", f"FROM seen WHERE model = '{name}'"), names)  # noqa: S102 - our own guide
-        await names["refill"](listener, slow_model)
+        exec(source, names)  # noqa: S102 - our own guide
+        await names["refill"](listener, slow_model, [f"seen WHERE model = '{name}'"])
 
     async def write():
         for _ in range(20):

@@ -24,6 +24,18 @@ def parked_link(listener: str, event: Event, error: Exception) -> NewEvent:
     return NewEvent(LINK_TYPE, target.encode(), json.dumps(metadata).encode(), id=id_)
 
 
+def shared_category(link_stream: str, event_stream: str) -> str | None:
+    """Return the category of both streams, or None if they have none in common.
+
+    `$by_category` also links the targets of links, so the stream of that category gets the event a second time. That
+    projection ignores system streams, and names without a hyphen.
+    """
+    category, hyphen, _ = link_stream.partition("-")
+    if category and hyphen and not category.startswith("$") and event_stream.startswith(f"{category}-"):
+        return category
+    return None
+
+
 def is_parked_by(event: Event, listener: str) -> bool:
     """Return whether this is a link, resolved or not, with which this listener has parked an event."""
     record = event.link or event
