@@ -51,6 +51,7 @@ async def node(tmp_path, disk, autojump_clock):
 async def test_an_event_that_is_written_while_a_page_is_sent_waits_for_the_disk(node, disk, options, monkeypatch):
     monkeypatch.setattr(http2, "WINDOW", 65_536)
     monkeypatch.setattr("trio_extreme.embedded.grpc.pages.PAGE", 2)
+    monkeypatch.setattr("trio_extreme.embedded.grpc.pages.STEP", 2)
     async with open_client(node) as client, open_client(node) as writer, trio.open_nursery() as nursery:
         await writer.append("s", *[proposed(bytes(100_000)) for _ in range(3)])
         call = client.call("Streams/Read", listen=False)

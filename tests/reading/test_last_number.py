@@ -1,9 +1,13 @@
 """`StreamReader.last_number` as `expected=` detects an event that was appended during the read and not yielded."""
 
+from contextlib import suppress
+
 import pytest
+import trio
 
 from tests.support.helpers import new_events
-from trio_extreme import ANY, WrongExpectedVersion
+from tests.support.server import unique
+from trio_extreme import ANY, NewEvent, WrongExpectedVersion
 
 
 @pytest.fixture(params=["23.10", "26.1"])
@@ -39,3 +43,24 @@ async def test_a_forward_read_counts_the_new_events_that_it_yields(conn):
         if event.number == 0:
             await conn.append("s", new_events(1))
     assert reader.last_number == event.number == 20
+
+
+@pytest.mark.server
+async def test_writers_that_read_backwards_lose_no_update(conn):
+    stream = unique("counter")
+    await conn.append(stream, [NewEvent.json("Counted", number) for number in range(450)])
+
+    async def count_up(events_to_read):
+        async with conn.read_stream(stream, backwards=True, count=events_to_read) as reader:
+            newest = await anext(reader)
+        with suppress(WrongExpectedVersion):
+            await conn.append(stream, NewEvent.json("Counted", newest.json() + 1), expected=reader.last_number)
+
+    for _ in range(5):
+        # With reads of different lengths, one writer appends between the steps of the other's read.
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(count_up, None)
+            nursery.start_soon(count_up, 1)
+    counts = [event.json() async for event in conn.read_stream(stream)]
+    assert len(counts) >= 455
+    assert counts == list(range(len(counts)))

@@ -9,43 +9,44 @@ from typing import Any
 from trio_extreme.embedded.grpc.errors import stream_deleted
 from trio_extreme.embedded.requests.filters import Search
 from trio_extreme.embedded.storage.log import LogReadError, position_after
-from trio_extreme.embedded.storage.reading import StreamResult, read_backward, read_forward
+from trio_extreme.embedded.storage.reading import StreamPage, StreamResult, read_backward, read_forward
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition, Record
 from trio_extreme.embedded.storage.store import Store
 from trio_extreme.grpc.calls import CallFailed, Status
 
 PAGE = 500
 """Records that are taken from the storage at a time."""
-_BATCH = 32
-"""Events that a server looks for at a time in a filtered read."""
+STEP = 32
+"""Events that a server looks for at a time, in a read of a stream and in a filtered read."""
 
 
 class StreamNotFound(Exception):
     """There is no such stream, or it was soft-deleted."""
 
 
-def stream_pages(
-    store: Store, stream: str, number: int, count: int, *, backward: bool
-) -> Iterator[Sequence[Record] | int]:
+def stream_steps(store: Store, stream: str, number: int, count: int, *, backward: bool) -> Iterator[StreamPage]:
     """Read at most `count` events from `number` on; -1 is the last. Raises `StreamNotFound` and `CallFailed`.
 
-    For a forward page without events that is not the last, this yields the number at which the next one begins.
+    Each step sees the stream as it is at that moment. There is at least one step.
     """
     if number >= WIDE_TOMBSTONE and not backward:
         reason = "fromEventNumber should be non negative. (Parameter 'fromEventNumber')"
         raise _read_failed(store, "ReadStreamResult", "Error", reason)
     if not count:
         raise _read_failed(store, "ReadStreamResult", "Error", "maxCount should be positive. (Parameter 'maxCount')")
+    size = min(count, STEP)
     is_end = False
     while count and not is_end:
-        page = (read_backward if backward else read_forward)(store, stream, number, min(count, PAGE))
+        page = (read_backward if backward else read_forward)(store, stream, number, size)
         if page.result is StreamResult.StreamDeleted:
             raise stream_deleted(stream)
         if page.result is StreamResult.NoStream:
             raise StreamNotFound
-        count -= len(page.records)
-        number, is_end = page.next, page.is_end
-        yield page.records if page.records or is_end or backward else number
+        records = page.records[:count]
+        count -= len(records)
+        number = page.next
+        is_end = page.is_end
+        yield page._replace(records=records)
 
 
 def log_pages(
@@ -66,7 +67,7 @@ def log_pages(
         return
     search = None
     if matches is not None and store.version.skips_in_transactions:
-        search = Search(matches, min(count, _BATCH), window, skips=True)
+        search = Search(matches, min(count, STEP), window, skips=True)
     is_end = False
     while count and not is_end:
         try:

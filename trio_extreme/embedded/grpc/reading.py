@@ -15,7 +15,7 @@ from trio_extreme.embedded.grpc.errors import access_denied, handler_failed, inv
 from trio_extreme.embedded.grpc.events import MAX_UINT64, EventEncoder, decode_name
 from trio_extreme.embedded.grpc.filters import decode_filter
 from trio_extreme.embedded.grpc.indexes import IndexFollower, find_index, index_pages
-from trio_extreme.embedded.grpc.pages import LogFollower, StreamFollower, StreamNotFound, log_pages, stream_pages
+from trio_extreme.embedded.grpc.pages import LogFollower, StreamFollower, StreamNotFound, log_pages, stream_steps
 from trio_extreme.embedded.requests.acl import ALL_STREAM, is_allowed
 from trio_extreme.embedded.requests.clients import Refusal
 from trio_extreme.embedded.requests.filters import make_predicate
@@ -96,38 +96,42 @@ class _Reader:
             raise access_denied()
 
     async def read_once(self) -> None:
-        options = self._options
         command = Command.READ_ALL_EVENTS_FORWARD if self._is_log else Command.READ_STREAM_EVENTS_FORWARD
         # Followers serve indexes even to a client that requires the leader, as they do subscriptions.
         await Caller(self._core, self._call).wait_until_admitted(Command.SUBSCRIBE_TO_STREAM if self.index else command)
         await self._core.committer.wait_durable()
-        sent, last = 0, self._store.last_number(self._stream)
-        try:
-            for records in self._pages():
-                if isinstance(records, int):
-                    if options.control_option.compatibility and not sent:
-                        await self._send(first_stream_position=records)
-                    continue
-                if not self._backward:
-                    # As of this page: a client would take events that are written later for deleted ones.
-                    last = self._store.last_number(self._stream)
+        if self._is_log:
+            for records in self._log_pages():
                 await self._send_page(records)
-                sent += len(records)
-        except StreamNotFound:
-            await self._send(stream_not_found={"stream_identifier": options.stream.stream_identifier})
             return
-        if options.control_option.compatibility and not self._is_log:
+        try:
+            await self._read_stream()
+        except StreamNotFound:
+            await self._send(stream_not_found={"stream_identifier": self._options.stream.stream_identifier})
+
+    async def _read_stream(self) -> None:
+        options = self._options
+        reports_numbers = options.control_option.compatibility
+        number = MAX_UINT64 if options.stream.HasField("end") else options.stream.revision
+        if self._backward and number >= WIDE_TOMBSTONE:
+            number = -1
+        sent = 0
+        last = -1
+        for step in stream_steps(self._store, self._stream, number, options.count, backward=self._backward):
+            # Servers report the number of the last step, even if a backward read has not sent that event.
+            last = step.last
+            sent += len(step.records)
+            if reports_numbers and not (sent or step.is_end or self._backward):
+                await self._send(first_stream_position=step.next)
+            else:
+                await self._send_page(step.records)
+        if reports_numbers:
             if not sent:
                 await self._send(first_stream_position=last + 1)
             await self._send(last_stream_position=last)
 
-    def _pages(self) -> Iterator[Sequence[Record] | int]:
+    def _log_pages(self) -> Iterator[Sequence[Record]]:
         options, backward = self._options, self._backward
-        if not self._is_log:
-            number = MAX_UINT64 if options.stream.HasField("end") else options.stream.revision
-            if backward and number >= WIDE_TOMBSTONE:
-                number = -1
-            return stream_pages(self._store, self._stream, number, options.count, backward=backward)
         if self.index is None:
             start, window = self._start_position(), options.filter.max or _WINDOW
             return log_pages(self._store, start, options.count, self._matches, window, backward=backward)
