@@ -50,7 +50,8 @@ async def test_skip_continues_and_logs_only_the_error_type(conn, on_error, caplo
     name = unique("people")
     assert record.getMessage() == (
         f"listener '{name}' skipped <Event {name}/1 happened>, whose handler raised KeyError. The handler is "
-        "tests.support.listening.Seen. To log its exceptions, set the level of 'trio_extreme.handler_errors'"
+        "tests.support.listening.Seen. To log its exceptions, "
+        "call logging.getLogger('trio_extreme.handler_errors').setLevel(logging.ERROR)"
     )
     assert isinstance(listener.status.last_error, KeyError)
 

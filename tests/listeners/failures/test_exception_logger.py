@@ -1,5 +1,6 @@
 """Only a program that names the logger for handlers' exceptions gets their messages, which may quote event data."""
 
+import re
 import subprocess
 import sys
 
@@ -60,3 +61,12 @@ def test_event_data_is_logged_only_on_request(step, is_on):
     log = subprocess.check_output([sys.executable, "-c", PROGRAM, step, step], text=True, timeout=60)
     assert "ValueError" in log
     assert log.count("0000-1111") == 2 * is_on
+
+
+@pytest.mark.slow
+def test_the_code_in_the_hint_turns_the_logger_on():
+    log = subprocess.check_output([sys.executable, "-c", PROGRAM, "pass"], text=True, timeout=60)
+    assert "0000-1111" not in log
+    (code,) = re.findall(r"To log its exceptions, call (.+)", log)
+    log = subprocess.check_output([sys.executable, "-c", PROGRAM, code], text=True, timeout=60)
+    assert "0000-1111" in log

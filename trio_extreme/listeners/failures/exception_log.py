@@ -10,6 +10,7 @@ from trio_extreme.listeners.diagnostics.stalls import describe
 from trio_extreme.listeners.handlers import name_failed
 
 _LOGGER_NAME = "trio_extreme.handler_errors"
+_TURN_ON = f"logging.getLogger({_LOGGER_NAME!r}).setLevel(logging.ERROR)"
 
 
 class HandlerErrors:
@@ -30,7 +31,7 @@ class HandlerErrors:
     def hint(self, given: Any, error: Exception) -> str:
         """Return the end of a message about a failure. An error at a flush or a commit has no frame of the handler."""
         name = self._name_for(given, error)
-        return f"The handler is {name}. To log its exceptions, set the level of {_LOGGER_NAME!r}"
+        return f"The handler is {name}. To log its exceptions, call {_TURN_ON}"
 
     def _name_for(self, given: Any, error: Exception) -> str:
         return name_failed(self._handle, given[0] if isinstance(given, list) else given, error)
