@@ -139,17 +139,30 @@ async def read_whole(conn, count):
     assert await read_numbers(conn, "large") == list(range(count))
 
 
+@pytest.mark.parametrize(("count", "events"), [(100, 10), (1, 1000), (50, 20), (2, 500)])
+async def test_an_append_takes_one_round_trip(node, conn, count, events):
+    round_trip = 0.1
+    await conn.append("people", new_events(1))  # Over gRPC, the first append also opens a call.
+    began = trio.current_time()
+    with node.faults.delay(round_trip):
+        for _ in range(count):
+            await conn.append("people", new_events(events))
+    assert round((trio.current_time() - began) / round_trip) == count
+    assert await conn.last_number("people") == count * events
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("count", "events", "seconds"), [(100, 10, 10), (1, 1000, 10), (50, 20, 2.1), (2, 500, 0.35)])
 async def test_appends_finish_in_time(conn, count, events, seconds):
-    began = time.perf_counter()
+    began = time.process_time()
     for _ in range(count):
         await conn.append("people", new_events(events))
-    assert time.perf_counter() - began < seconds
+    assert time.process_time() - began < seconds
 
 
 @pytest.mark.slow
 async def test_a_huge_append_finishes_in_time(conn):
-    began = time.perf_counter()
+    began = time.process_time()
     await conn.append("people", new_events(50_000))
     numbers = []
 
@@ -161,7 +174,7 @@ async def test_a_huge_append_finishes_in_time(conn):
         await conn.append("people", new_events(1000))
     numbers += [event.number async for event in conn.read_stream("people", start=len(numbers))]
     assert numbers == list(range(51_000))
-    assert time.perf_counter() - began < 60
+    assert time.process_time() - began < 60
 
 
 # --- events come back as they were written

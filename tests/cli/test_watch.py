@@ -1,7 +1,6 @@
 """`trio-extreme watch`."""
 
 import signal
-import time
 from contextlib import contextmanager
 from unittest.mock import ANY
 
@@ -168,14 +167,15 @@ def test_the_last_failed_attempt_exits_with_3(server):
 
 @pytest.mark.parametrize("offline", [False, True])
 def test_ctrl_c_ends_watching_at_once(server, offline):
-    with watching("people") as command:
+    # A command that waited for one of these timers would not end during the test.
+    timers = ["reconnect_delay", "max_reconnect_delay", "attempt_timeout", "operation_timeout", "close_timeout"]
+    query = "&".join(f"{timer}=3600" for timer in timers)
+    with watching(f"people --url {server.url}?{query}") as command:
         if offline:
             server.stop()
-            command.wait_for("failed")
-        began = time.monotonic()
+            command.wait_for("connecting again")
         result = command.interrupt()
     assert (result.code, result.out) == (130, "")
-    assert time.monotonic() - began < 2
     assert "Error:" not in result.err
 
 

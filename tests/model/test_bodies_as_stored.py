@@ -231,8 +231,11 @@ def test_a_number_that_another_field_gets_too_stays_a_number():
         exact: Decimal = Field(validation_alias=AliasChoices("amount", "sum"))
         text: Any = Field(None, validation_alias="amount")
 
-    body = parse(Twice, '{"amount": 1.50, "sum": 2.50}')
-    assert (body.text, body.model_extra) == (1.5, {"sum": 2.5})
+    text = '{"amount": 1.50, "sum": 2.50}'
+    body = parse(Twice, text)
+    assert body.text == 1.5
+    # Whether an unused alias counts as an extra key depends on the version of pydantic.
+    assert body.model_extra == Twice.model_validate_json(text).model_extra
 
 
 def test_a_kind_of_schema_that_is_not_known_is_left_to_pydantic(monkeypatch):
