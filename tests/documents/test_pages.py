@@ -129,7 +129,7 @@ def test_a_search_for_a_common_task_finds_a_heading_and_the_index(word):
 
 
 def test_the_guides_and_operations_pages_name_no_earlier_release():
-    """Upgrade steps belong in the changelog."""
+    """Upgrade steps belong in docs/upgrading.md."""
     remark = re.compile(
         r"(?:releases?|trio_extreme|up to)\s+0\.\d+(?:\.\d+)?\b(?!\s+sec)|earlier\s+release", re.IGNORECASE
     )
