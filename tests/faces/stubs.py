@@ -172,7 +172,9 @@ class Stub(ast.NodeTransformer):
             return ast.Name(self.classes[value])
         if isinstance(value, TypeVar) or name == "Handler":
             return ast.Name(
-                self.assign(name, sys.modules["trio_extreme.listeners.handlers"] if name == "Handler" else self.module)
+                self.assign(
+                    name, sys.modules["trio_extreme.listeners.handlers.base"] if name == "Handler" else self.module
+                )
             )
         if name == "Ts":
             return ast.Name(self.assign(name, self.module))

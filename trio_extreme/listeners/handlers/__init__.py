@@ -1,0 +1,38 @@
+"""Handlers: the registry, combined read models, batches, and the checks of the user's functions."""
+
+from trio_extreme.listeners.handlers.base import STOP, Handler, Sign, ignore
+from trio_extreme.listeners.handlers.batches import InTurn
+from trio_extreme.listeners.handlers.combining import Model
+from trio_extreme.listeners.handlers.functions import (
+    call_handler,
+    check_awaitable,
+    check_handler,
+    check_parameters,
+    has_own_call,
+    name_failed,
+    name_of,
+    without_own_wrappers,
+)
+from trio_extreme.listeners.handlers.registry import CombinedHandlers, Handlers, wrap_calls
+
+__all__ = [
+    "STOP",
+    "CombinedHandlers",
+    "Handler",
+    "Handlers",
+    "InTurn",
+    "Sign",
+    "call_handler",
+    "check_awaitable",
+    "check_handler",
+    "check_parameters",
+    "has_own_call",
+    "ignore",
+    "name_failed",
+    "name_of",
+    "without_own_wrappers",
+    "wrap_calls",
+]
+
+# The pickles of 0.8.0 use this name.
+_Model = Model

@@ -1,0 +1,269 @@
+"""`Handlers`, which finds the user's function for an event's type, and decodes the event for it."""
+
+from __future__ import annotations
+
+from collections import ChainMap
+from collections.abc import Awaitable, Callable, Sequence
+from functools import cached_property
+from typing import Any, NoReturn, TypeVar, cast
+
+from trio_extreme.aggregates.event_types import EventTypes, has_upcaster, overrides_decode
+from trio_extreme.errors import InvalidArgument, UnknownEventType, refuse
+from trio_extreme.listeners.failures.undeclared_types import UndeclaredTypes
+from trio_extreme.listeners.handlers.base import BaseHandlers, ignore
+from trio_extreme.listeners.handlers.batches import InTurn
+from trio_extreme.listeners.handlers.combining import Combination, Model, Wrap
+from trio_extreme.listeners.handlers.functions import (
+    check_awaitable,
+    check_handler,
+    check_parameters,
+    has_own_call,
+    name_failed,
+    without_own_wrappers,
+)
+from trio_extreme.listeners.typed import with_body
+from trio_extreme.model.events import Event
+from trio_extreme.model.typed.bodies import converter
+from trio_extreme.model.typed.unreadable import is_error_of_parsing
+
+H = TypeVar("H", bound=Callable[..., Awaitable[object]])
+
+
+class Handlers(BaseHandlers):
+    """A handler that calls a function for each event type: `@handlers.on("PersonCreated")`.
+
+    With a dataclass or pydantic model, `@handlers.on(PersonCreated)`, the function gets a `TypedEvent`. Events of other
+    types count as handled, unless there is an `@handlers.otherwise`. The functions get one event at a time, also in a
+    listener with `batch=`: its events then share a transaction.
+
+    With `types`, a class stands for all its stored names, and older events are upgraded. With `strict=True` as well, an
+    event raises `UnknownEventType` if its type is not in `types`, has no function, and does not begin with `$`. That
+    keeps an old replica from skipping the events of a new one.
+    """
+
+    # `types`, if their `decode` is the user's, which may know more names than they list.
+    _decoder: EventTypes[Any] | None = None
+
+    def __init__(self, types: EventTypes[Any] | None = None, *, strict: bool = False) -> None:
+        if not isinstance(types, EventTypes | None):
+            refuse("types", "an EventTypes", types)
+        if strict and types is None:
+            raise InvalidArgument("strict=True needs to know all event types: Handlers(EventTypes(…), strict=True)")
+        self._types = types
+        self._required = types if strict else None
+        if types is not None and overrides_decode(types):
+            self._decoder = types
+        self._by_type = {}
+        self._otherwise: tuple[Callable[..., Awaitable[object]], None] = ignore, None
+
+    def __repr__(self) -> str:
+        return f"<Handlers of {', '.join(self._by_type) or 'nothing'}>"
+
+    @staticmethod
+    def all(*models: Handlers) -> Handlers:
+        """Return `Handlers` that give each event to several read models: `Handlers.all(daily, faults)`.
+
+        One listener then updates all of them, with one subscription, checkpoint and transaction. Every model decodes
+        the event first. Their functions then run in this order, each with its own context variables and ORM session.
+        The first error or STOP ends the event for all models.
+
+        Register functions with the models, not with the result. Raises `InvalidArgument` if there is no model, if
+        one is given twice, or if one needs `blocking.Handlers.all`.
+        """
+        if any(getattr(model, "_is_blocking", False) is True for model in models):
+            raise InvalidArgument("models has a blocking.Handlers, so write blocking.Handlers.all(first, second)")
+        return CombinedHandlers(models)
+
+    def on(self, *types: str | type, type: str | None = None) -> Callable[[H], H]:
+        """Return a decorator that registers a function for these event types. Each type has one handler.
+
+        Without `EventTypes`, a class stands for the event type of its name, or for `type` if you give that. It needs
+        the extra `pydantic`. If an event's data does not fit the class, that counts as an error of the handler.
+        """
+        classes = _classes_by_type(types, type) if self._types is None else _stored_names(self._types, types, type)
+        for name in classes:
+            if name in self._by_type:
+                raise InvalidArgument(f"type {name!r} has a handler already; call one handler from the other")
+
+        def register(handler: H) -> H:
+            check_handler(handler, "handler")
+            self._by_type.update({name: (handler, cls) for name, cls in classes.items()})
+            return handler
+
+        return register
+
+    def otherwise(self, handler: H) -> H:
+        """Register a function for events of all other types. It is a decorator."""
+        check_handler(handler, "handler")
+        self._otherwise = handler, None
+        return handler
+
+    def __call__(self, event: Event | list[Event], *more: Any) -> Awaitable[object]:
+        """Handle one event, or those of a list one after another."""
+        if isinstance(event, list):
+            return InTurn(self)(event, *more)
+        handler, event = self._find(event)
+        try:
+            result = handler(event, *more)
+        except TypeError:
+            # It may have been registered after the listener checked its handlers.
+            check_parameters(handler, "event", *["db"] * len(more))
+            raise
+        check_awaitable(result, handler, "handler")
+        return result
+
+    def _list_models(self) -> list[Model]:
+        return [Model(self)]
+
+    def _wrap_calls(self, kind: Any, wrap: Wrap) -> Handlers:
+        """Return `Handlers` whose calls pass through `wrap`. `kind` is the subclass that wraps a single model."""
+        return cast("Handlers", kind(self, wrap))
+
+    def _list_callees(self) -> dict[Any, Any]:
+        return {None: self._otherwise[0]} | {name: function for name, (function, _) in self._by_type.items()}
+
+    def _name_failed_callee(self, event: Event, error: Exception) -> str:
+        function, _ = self._by_type.get(event.type, self._otherwise)
+        return repr(self) if function is ignore else name_failed(function, event, error)
+
+    def _has_function_for(self, event: Event) -> bool:
+        return event.type in self._by_type or self._otherwise[0] is not ignore
+
+    def _has_own_decoding(self, event: Event) -> bool:
+        return self._decoder is not None or (self._types is not None and has_upcaster(self._types, event.type))
+
+    def _find(self, event: Event) -> tuple[Callable[..., Awaitable[object]], Event]:
+        handler, cls = self._by_type.get(event.type, self._otherwise)
+        if self._decoder is not None and (cls is not None or self._is_unlisted(event, self._decoder)):
+            return self._find_by_body(event, self._decoder)
+        if cls is not None:
+            event = with_body(event, event.parse(cls) if self._types is None else self._types.decode(event))
+        elif self._required is not None and self._is_unknown(event, self._required):
+            raise UnknownEventType(event.stream, event.number, event.type)
+        return handler, event
+
+    def _is_unknown(self, event: Event, types: EventTypes[Any]) -> bool:
+        return not (event.type in types or event.type in self._by_type or event.is_system)
+
+    def _is_unlisted(self, event: Event, types: EventTypes[Any]) -> bool:
+        """Return whether only `decode` can tell the class of an event. An overridden `__contains__` gives no class."""
+        return not (EventTypes.__contains__(types, event.type) or event.type in self._by_type or event.is_system)
+
+    def _call_decode(self, event: Event, types: EventTypes[Any]) -> object:
+        """Return what the user's `decode` makes of an event, or None if the event is to be skipped."""
+        undeclared = self.__undeclared
+        try:
+            body = types.decode(event)
+        except UnknownEventType:
+            if self._required is not None and (event.type in self._by_type or event.type not in types):
+                raise
+            return None
+        except Exception as error:
+            # The user's code can fail in any way for the event of another program.
+            if event.type in types or event.type in undeclared.decoded or is_error_of_parsing(error):
+                raise
+            if self._required is not None:
+                raise UnknownEventType(event.stream, event.number, event.type) from error
+            if undeclared.note_failure(event, error):
+                raise
+            return None
+        if body is not None and event.type not in undeclared.decoded and event.type not in types:
+            undeclared.note_decoded(event)
+        return body
+
+    @cached_property
+    def __undeclared(self) -> UndeclaredTypes:
+        # The constructor does not run for an object that is unpickled.
+        return UndeclaredTypes(type(self._decoder).__name__)
+
+    def _find_by_body(self, event: Event, types: EventTypes[Any]) -> tuple[Callable[..., Awaitable[object]], Event]:
+        """Like `_find`, but the class of the body that `decode` returns comes before the event's name."""
+        body = self._call_decode(event, types)
+        if body is not None:
+            try:
+                name = types.names(type(body))[0]
+            except InvalidArgument:
+                name = event.type
+            handler, cls = self._by_type.get(name, self._otherwise)
+            if cls is not None:
+                return handler, with_body(event, body)
+        return self._otherwise[0], event
+
+
+class CombinedHandlers(Combination, Handlers):
+    """The result of `Handlers.all`."""
+
+    def __init__(self, models: Sequence[Handlers]) -> None:
+        super().__init__()
+        parts: list[Model] = []
+        for model in models:
+            if not isinstance(model, Handlers):
+                refuse("each of models", "a Handlers object", model, "write Handlers.all(first, second)")
+            parts += [Model(model)] if has_own_call(model) else model._list_models()
+        if not parts:
+            raise InvalidArgument("models is empty: write Handlers.all(first, second)")
+        originals = [without_own_wrappers(part.handlers) for part in parts]
+        for original in originals:
+            if sum(each is original for each in originals) > 1:
+                raise InvalidArgument(f"models contains {original!r} twice, so it would apply events twice: remove one")
+        self._models = parts
+        self._by_type = ChainMap(*[part.handlers._by_type for part in parts if not part.is_opaque])  # type: ignore[assignment]
+
+    def __repr__(self) -> str:
+        return f"Handlers.all({', '.join(repr(model.handlers) for model in self._models)})"
+
+    def on(self, *_: object, **__: object) -> NoReturn:
+        raise InvalidArgument("the result of Handlers.all() takes no functions: register them with one of its models")
+
+    otherwise = on
+
+    def _list_models(self) -> list[Model]:
+        return self._models
+
+    def _wrap_calls(self, kind: Any, wrap: Wrap) -> Handlers:
+        # Inside a single wrapper, the functions would share one session of an ORM.
+        wrapped: CombinedHandlers = kind.all(Handlers())
+        wrapped._by_type = self._by_type
+        wrapped._models = [Model(model.handlers, *model.wraps, wrap) for model in self._models]
+        return wrapped
+
+
+def wrap_calls(handlers: Handlers, kind: Callable[[Handlers, Any], Handlers], wrap: Wrap) -> Handlers:
+    """Return `kind(handlers, wrap)`, or for the result of `Handlers.all` a copy that wraps each function separately."""
+    return kind(handlers, wrap) if has_own_call(handlers) else handlers._wrap_calls(kind, wrap)
+
+
+def _classes_by_type(types: Sequence[object], name: str | None) -> dict[str, type | None]:
+    """Check the arguments of `Handlers.on`, and return each event type with its class, if it has one."""
+    if not types:
+        msg = 'name at least one event type: @handlers.on("PersonCreated"), or use @handlers.otherwise for the rest'
+        raise InvalidArgument(msg)
+    if name is not None:
+        if not isinstance(name, str) or not name:
+            refuse("type", "a non-empty string", name)
+        if len(types) > 1 or not isinstance(types[0], type):
+            raise InvalidArgument(f"type={name!r} names the events of one class: @handlers.on(Placed, type={name!r})")
+    classes: dict[str, type | None] = {}
+    for given in types:
+        if isinstance(given, str):
+            classes.setdefault(given, None)
+        elif isinstance(given, type):
+            converter("types", given)
+            if classes.get(given.__name__) not in (None, given):
+                raise InvalidArgument(
+                    f"types: two classes are named {given.__name__}; register each with its own type="
+                )
+            classes[name or given.__name__] = given
+        else:
+            msg = f'types must be names or classes, in brackets as in @handlers.on("PersonCreated"), not {given!r}'
+            raise InvalidArgument(msg)
+    return classes
+
+
+def _stored_names(known: EventTypes[Any], types: Sequence[object], name: str | None) -> dict[str, type | None]:
+    """Like `_classes_by_type`, but each class has the names that `known` gives it."""
+    if name is not None:
+        raise InvalidArgument(f"type={name!r}: the EventTypes have the names; give it there, with add(…, name=…)")
+    classes = {each: given for given in types if isinstance(given, type) for each in known.names(given)}
+    names = [*classes, *[given for given in types if not isinstance(given, type)]]
+    return _classes_by_type(names, None) | classes
