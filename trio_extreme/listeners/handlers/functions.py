@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from inspect import isasyncgenfunction, isawaitable, isfunction, isgeneratorfunction, signature, unwrap
+from inspect import isasyncgenfunction, isawaitable, isfunction, isgeneratorfunction, unwrap
 from typing import Any, cast
 
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.listeners.handlers.base import BaseHandlers
 from trio_extreme.model.events import Event
-from trio_extreme.model.user_functions import UnusableHandler
+from trio_extreme.model.user_functions import UnusableHandler, signature_of
 
 
 def check_parameters(handler: Callable[..., object], *names: str) -> None:
@@ -21,12 +21,12 @@ def check_parameters(handler: Callable[..., object], *names: str) -> None:
         for function in handler._list_callees().values():
             check_parameters(function, *names)
     try:
-        signature(handler, follow_wrapped=False).bind(*names)
+        signature_of(handler).bind(*names)
     except TypeError as error:
         msg = f"handle must take ({', '.join(names)}) in this listener; {handler!r} does not: {error}"
         raise UnusableHandler(msg) from None
     except ValueError:
-        # Some built-in callables have no signature.
+        # Some built-in callables have no signature, and some annotations cannot be evaluated.
         return
 
 
