@@ -13,7 +13,7 @@ from trio_extreme.listeners.handlers.functions import (
     name_of,
     without_own_wrappers,
 )
-from trio_extreme.listeners.handlers.registry import CombinedHandlers, Handlers, wrap_calls
+from trio_extreme.listeners.handlers.registry import CombinedHandlers, Handlers, check_models, wrap_calls
 
 __all__ = [
     "STOP",
@@ -21,10 +21,12 @@ __all__ = [
     "Handler",
     "Handlers",
     "InTurn",
+    "Model",
     "Sign",
     "call_handler",
     "check_awaitable",
     "check_handler",
+    "check_models",
     "check_parameters",
     "has_own_call",
     "ignore",

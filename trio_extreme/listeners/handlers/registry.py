@@ -72,6 +72,10 @@ class Handlers(BaseHandlers):
         """
         if any(getattr(model, "_is_blocking", False) is True for model in models):
             raise InvalidArgument("models has a blocking.Handlers, so write blocking.Handlers.all(first, second)")
+        return Handlers._combine(check_models(models))
+
+    @staticmethod
+    def _combine(models: list[Model]) -> Handlers:
         return CombinedHandlers(models)
 
     def on(self, *types: str | type, type: str | None = None) -> Callable[[H], H]:
@@ -193,21 +197,10 @@ class Handlers(BaseHandlers):
 class CombinedHandlers(Combination, Handlers):
     """The result of `Handlers.all`."""
 
-    def __init__(self, models: Sequence[Handlers]) -> None:
+    def __init__(self, models: list[Model]) -> None:
         super().__init__()
-        parts: list[Model] = []
-        for model in models:
-            if not isinstance(model, Handlers):
-                refuse("each of models", "a Handlers object", model, "write Handlers.all(first, second)")
-            parts += [Model(model)] if has_own_call(model) else model._list_models()
-        if not parts:
-            raise InvalidArgument("models is empty: write Handlers.all(first, second)")
-        originals = [without_own_wrappers(part.handlers) for part in parts]
-        for original in originals:
-            if sum(each is original for each in originals) > 1:
-                raise InvalidArgument(f"models contains {original!r} twice, so it would apply events twice: remove one")
-        self._models = parts
-        self._by_type = ChainMap(*[part.handlers._by_type for part in parts if not part.is_opaque])  # type: ignore[assignment]
+        self._models = models
+        self._by_type = ChainMap(*[model.handlers._by_type for model in models if not model.is_opaque])  # type: ignore[assignment]
 
     def __repr__(self) -> str:
         return f"Handlers.all({', '.join(repr(model.handlers) for model in self._models)})"
@@ -222,10 +215,23 @@ class CombinedHandlers(Combination, Handlers):
 
     def _wrap_calls(self, kind: Any, wrap: Wrap) -> Handlers:
         # Inside a single wrapper, the functions would share one session of an ORM.
-        wrapped: CombinedHandlers = kind.all(Handlers())
-        wrapped._by_type = self._by_type
-        wrapped._models = [Model(model.handlers, *model.wraps, wrap) for model in self._models]
-        return wrapped
+        return cast("Handlers", kind._combine([Model(model.handlers, *model.wraps, wrap) for model in self._models]))
+
+
+def check_models(models: Sequence[Handlers]) -> list[Model]:
+    """Check the arguments of `Handlers.all`, and return their models. An argument may itself combine several."""
+    parts: list[Model] = []
+    for model in models:
+        if not isinstance(model, Handlers):
+            refuse("each of models", "a Handlers object", model, "write Handlers.all(first, second)")
+        parts += [Model(model)] if has_own_call(model) else model._list_models()
+    if not parts:
+        raise InvalidArgument("models is empty: write Handlers.all(first, second)")
+    originals = [without_own_wrappers(part.handlers) for part in parts]
+    for original in originals:
+        if sum(each is original for each in originals) > 1:
+            raise InvalidArgument(f"models contains {original!r} twice, so it would apply events twice: remove one")
+    return parts
 
 
 def wrap_calls(handlers: Handlers, kind: Callable[[Handlers, Any], Handlers], wrap: Wrap) -> Handlers:
