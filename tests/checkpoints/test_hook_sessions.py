@@ -1,0 +1,92 @@
+"""An `after_commit` hook opens another session on `session.bind`, which is the listener's connection."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import sqlalchemy
+from sqlalchemy import text
+from sqlalchemy.orm import Session
+
+from tests.checkpoints.drivers import ALCHEMY, each_driver, inserting
+from tests.checkpoints.test_drivers import LOCKS, settings, shop, start
+from tests.faces.using import wait_until
+from trio_extreme import CheckpointError
+
+__all__ = ["settings", "shop", "start"]
+
+pytestmark = pytest.mark.postgres
+
+
+def with_hook(driver, hook):
+    """Return a handler that inserts its event, and calls `hook(session, number)` after the commit."""
+
+    async def handle(event, db):
+        await inserting(driver)(event, db)
+        sqlalchemy.event.listen(getattr(db, "sync_session", db), "after_commit", lambda each: hook(each, event.number))
+
+    return handle
+
+
+def publish(session, number, seconds=0):
+    with Session(bind=session.bind) as other:
+        other.execute(text("INSERT INTO seen VALUES (:n)"), {"n": 100 + number})
+        other.execute(text("SELECT pg_sleep(:seconds)"), {"seconds": seconds})
+        other.commit()
+
+
+@each_driver(ALCHEMY)
+@pytest.mark.parametrize("options", [{}, {"batch": 500}, {"partitions": 1}], ids=str)
+def test_a_hook_commits_through_a_session_of_its_own(driver, start, shop, options):
+    shop.append(3)
+    start(with_hook(driver, publish), **options).until_at(2)
+    assert shop.rows() == [0, 1, 2, 100, 101, 102]
+
+
+@each_driver(["asyncpg", "psycopg"])
+def test_a_heartbeat_does_not_disturb_the_session_of_a_hook(driver, start, shop):
+    shop.append(1)
+    # A heartbeat is due after a quarter of the timeout.
+    replica = start(with_hook(driver, lambda *args: publish(*args, seconds=0.8)), timeout=2)
+    replica.until_at(0)
+    assert (shop.rows(), replica.status.last_error) == ([0, 100], None)
+
+
+@each_driver(["psycopg"])
+def test_heartbeats_continue_during_a_slow_hook_and_leave_no_transaction(driver, start, shop):
+    def wait_for_heartbeat(_, number):
+        if number == 0:
+            last_statement = f"SELECT query FROM pg_stat_activity WHERE pid IN ({LOCKS})"  # noqa: S608 - a constant
+            wait_until(lambda: shop.query(last_statement) == [("SELECT 1",)])
+            times.extend(shop.query("SELECT now()")[0])
+
+    async def handle(event, db):
+        times.append(db.scalar(text("SELECT now()")))
+        await with_hook(driver, wait_for_heartbeat)(event, db)
+
+    times = []
+    shop.append(2)
+    start(handle, timeout=2).until_at(1)
+    _, end_of_hook, start_of_next_transaction = times
+    assert end_of_hook < start_of_next_transaction
+
+
+@each_driver(["psycopg"])
+def test_the_committed_session_and_other_threads_are_still_rejected(driver, start, shop):
+    def hook(session, _):
+        with pytest.raises(sqlalchemy.exc.InvalidRequestError, match="open another session"):
+            session.query(sqlalchemy.literal(1)).all()
+        with ThreadPoolExecutor() as pool:
+            errors.append(type(pool.submit(session.bind.execute, text("SELECT 1")).exception()))
+
+    errors = []
+    shop.append(1)
+    start(with_hook(driver, hook)).until_at(0)
+    assert errors == [CheckpointError]
+
+
+@each_driver(["psycopg"])
+def test_a_session_that_stays_open_fails_the_next_transaction(driver, start, shop):
+    shop.append(2)
+    replica = start(with_hook(driver, lambda session, _: Session(bind=session.bind).scalar(text("SELECT 1"))))
+    assert isinstance(replica.until_failed(), CheckpointError)
+    assert shop.rows() == [0]
