@@ -51,6 +51,7 @@ CALLS = {
     "patch": lambda it: it.listener.patch(Seen()),
     "rebuild": lambda it: it.listener.rebuild(Seen()),
     "reached": lambda it: it.listener.reached(5),
+    "catch_up": lambda it: it.listener.catch_up(),
 }
 OF_ONE_PROTOCOL = {
     "4.1.1": {"transaction": lambda it: enter(it.conn.transaction("people", expected=ANY))},
