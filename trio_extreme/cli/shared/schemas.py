@@ -22,7 +22,7 @@ def name_other_schemas(schemas: Sequence[str]) -> None:
         names += f" and {counted(len(further), 'other')}"
     notice(
         f"not checked: the listeners in other schemas with a checkpoint table: {names}. To check one, add an option "
-        f"such as ?{_option_for(schemas[0])} to the URL of the database"
+        f"such as ?{option_for(schemas[0])} to the URL of the database"
     )
 
 
@@ -36,7 +36,8 @@ def naming_schemas_if_no_table() -> Iterator[None]:
         raise
 
 
-def _option_for(schema: str) -> str:
+def option_for(schema: str) -> str:
+    """Return the parameter of a URL that makes a schema the search path."""
     if not re.fullmatch(r"[a-z0-9_]+", schema):
         # The server splits the options at spaces, and then converts a name without quotation marks to lower case.
         schema = re.sub(r"[\s\\]", r"\\\g<0>", '"' + schema.replace('"', '""') + '"')
