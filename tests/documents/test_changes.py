@@ -5,7 +5,6 @@ import sqlite3
 from contextlib import closing
 
 import pytest
-import trio
 
 from tests.documents.pages import read_page
 from tests.support.helpers import new_events
@@ -48,28 +47,3 @@ async def test_a_renamed_listener_resumes_in_postgres(event_store_connection, ds
     store = PostgresCheckpoints(dsn)
     await check_renaming(event_store_connection, store, lambda sql: query(dsn, sql), partitions=partitions)
     assert query(dsn, "SELECT name FROM trio_extreme_checkpoints WHERE name NOT LIKE 'revenue%'") == []
-
-
-@pytest.mark.postgres
-async def test_a_column_is_added_under_a_running_listener_and_backfilled_by_the_active_replica(
-    event_store_connection, dsn
-):
-    async def insert(event, db):
-        await db.execute("INSERT INTO orders (number) VALUES (%s)", [event.number])
-
-    async def fill(event, db):
-        await db.execute("UPDATE orders SET twice = %s WHERE number = %s", [2 * event.number, event.number])
-
-    conn, setup = event_store_connection, "CREATE TABLE IF NOT EXISTS orders (number INTEGER)"
-    active, standby = (
-        listen(conn, insert, checkpoints=PostgresCheckpoints(dsn, setup=setup), standby=True) for _ in range(2)
-    )
-    async with running(active):
-        await active.reached(await conn.append("people", new_events(2)))
-        query(dsn, "ALTER TABLE orders ADD COLUMN twice INTEGER")
-        await active.reached(await conn.append("people", new_events(1)))
-        async with running(standby):
-            with pytest.raises(trio.BusyResourceError):
-                await standby.patch(fill)
-            await active.patch(fill)
-    assert query(dsn, "SELECT * FROM orders ORDER BY number") == [(0, 0), (1, 2), (2, 4)]

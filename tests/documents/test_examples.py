@@ -24,9 +24,7 @@ from trio.testing import MockClock
 import trio_extreme
 import trio_extreme.embedded
 from tests.documents.pages import PAGES, ROOT
-from tests.support.listening import listen, running
-from tests.support.postgres import dsn, postgres, query
-from trio_extreme import ALL, Filter, NewEvent, PostgresCheckpoints, open_connection
+from tests.support.postgres import dsn, postgres
 from trio_extreme.cli.root import commands
 from trio_extreme.embedded import open_node, run_inline
 
@@ -172,10 +170,7 @@ def with_postgres(page):
 
 
 def test_each_program_with_postgres_has_a_test_below():
-    assert {page.stem: len(with_postgres(page)) for page in PAGES if with_postgres(page)} == {
-        "read-models": 2,
-        "changes": 1,
-    }
+    assert {page.stem: len(with_postgres(page)) for page in PAGES if with_postgres(page)} == {"read-models": 2}
 
 
 @pytest.mark.postgres
@@ -196,50 +191,6 @@ async def test_two_replicas_in_postgres_print_the_output_that_their_page_shows(d
                         break
             assert printed.decode() == output
         nursery.cancel_scope.cancel()
-
-
-@pytest.mark.postgres
-async def test_a_read_model_is_replaced_by_the_recipe_while_events_are_written(dsn):
-    page = ROOT / "docs/operations/changes.md"
-    (program,), (clean_up, _) = with_postgres(page), re.findall(r"```sql\n(.*?)```", page.read_text("utf-8"), re.DOTALL)
-    (retire,) = re.findall(
-        r"^trio-extreme listeners --postgres \S+ (remove .+)$", page.read_text("utf-8"), re.MULTILINE
-    )
-    version_2 = {}
-    exec(program.replace("trio.run(main)", ""), version_2)  # noqa: S102 - our own guide
-
-    async def version_1(event, db):
-        await db.execute("INSERT INTO sales VALUES (1)")
-
-    async def order(count):
-        data = {"item": "tea", "price": 2}
-        return await conn.append("orders-ana", [NewEvent.json("OrderPlaced", data) for _ in range(count)])
-
-    async with open_node() as node, open_connection(node.settings) as conn, trio.open_nursery() as nursery:
-        url = f"eventstore://admin:changeit@127.0.0.1:{node.port}"
-        environment = os.environ | {"DATABASE_URL": dsn, "TRIO_EXTREME_URL": url, "PYTHONPATH": str(ROOT)}
-        store = PostgresCheckpoints(dsn, setup="CREATE TABLE IF NOT EXISTS sales (many INTEGER)")
-        options = {"checkpoints": store, "filter": Filter.by_stream("orders-")}
-        old = listen(conn, version_1, ALL, name="sales", **options)
-        new = listen(conn, version_2["handlers"], ALL, name="sales-v2", standby=True, **options)
-        async with running(old):
-            await old.reached(await order(20))
-            start = partial(trio.run_process, [sys.executable, "-c", program], env=environment, stdout=subprocess.PIPE)
-            script = await nursery.start(partial(start, check=False))
-            async with script.stdout:
-                assert (await script.stdout.receive_some()).startswith(b"caught up")
-            assert query(dsn, "SELECT * FROM sales_v2") == [("tea", 20, 40)]
-            await nursery.start(new.run)
-            await old.reached(await order(5))
-            assert query(dsn, "SELECT sum(many) FROM sales") == [(25,)]
-        script.terminate()
-        command = [sys.executable, "-m", "trio_extreme", "listeners", "--postgres", dsn, *retire.split(), "--yes"]
-        await trio.run_process(command, env=environment)
-        query(dsn, clean_up)
-        await new.reached(await order(5))
-        nursery.cancel_scope.cancel()
-    assert query(dsn, "SELECT * FROM sales_v2") == [("tea", 30, 60)]
-    assert query(dsn, "SELECT name, to_regclass('sales') FROM trio_extreme_checkpoints") == [("sales-v2", None)]
 
 
 def command_lines():

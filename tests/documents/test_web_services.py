@@ -23,7 +23,9 @@ def programs_of(page):
 
 
 def test_each_web_service_has_a_command():
-    assert {page.stem: len(programs_of(page)) for page in PAGES if programs_of(page)} == dict.fromkeys(COMMANDS, 1)
+    # test_versions.py runs that of changes.md.
+    tested = dict.fromkeys([*COMMANDS, "changes"], 1)
+    assert {page.stem: len(programs_of(page)) for page in PAGES if programs_of(page)} == tested
 
 
 @pytest.fixture
