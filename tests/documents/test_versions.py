@@ -106,6 +106,17 @@ def test_the_service_is_deployed_and_rolled_back_under_uvicorn(tmp_path, order, 
                 assert to_rolled_back.get("/sales").json() == [["tea", 1800]]
 
 
+def test_a_new_column_is_filled_while_the_old_version_serves(order):
+    column = [("many INTEGER", "many INTEGER, buyer TEXT"), ("%s, 1", "%s, 1, %s"), ('"]])', '"], event.stream])')]
+
+    async def main():
+        async with replica("1") as old, replica("2", *column) as new:
+            assert (old.sales(), new.sales()) == ([("tea", 3)], [("tea", 3, "orders-ana")])
+
+    order(3)
+    run(main())
+
+
 def test_a_dead_letter_fails_the_release_step_but_locks_no_replica_out(order):
     async def main():
         assert len(await load("1").build()) == 1
