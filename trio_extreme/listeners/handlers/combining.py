@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextvars import copy_context
 from functools import partial, reduce
+from traceback import walk_tb
 from typing import Any, TypeAlias
 
 from trio_extreme.listeners.contexts import run_in
@@ -24,9 +25,6 @@ from trio_extreme.model.events import Event
 
 Wrap: TypeAlias = Callable[[Callable[..., Any]], Callable[..., Any]]
 
-_FAILED_FUNCTION = "_trio_extreme_function"
-"""The attribute of an error that names the function of `Handlers.all` that has caused it."""
-
 
 class Model:
     """A read model of `Handlers.all`, and the wrappers for each of its functions, beginning with the innermost."""
@@ -39,13 +37,12 @@ class Model:
         # By the `id` of the function, which its wrapper keeps alive. Not every callable can be hashed.
         self._wrapped: dict[int, Callable[..., Any]] = {}
 
-    def find(self, event: Event) -> tuple[Callable[..., Any], Event]:
-        function, event = (self.handlers, event) if self.is_opaque else self.handlers._find(event)
-        if function is ignore or not self.wraps:
-            return function, event
+    def wrap(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        if not self.wraps:
+            return function
         if id(function) not in self._wrapped:
             self._wrapped[id(function)] = reduce(lambda inner, wrap: wrap(inner), self.wraps, function)
-        return self._wrapped[id(function)], event
+        return self._wrapped[id(function)]
 
 
 class Combination(BaseHandlers):
@@ -56,10 +53,21 @@ class Combination(BaseHandlers):
     def _list_callees(self) -> dict[Any, Any]:
         return dict(enumerate(model.handlers for model in self._models))
 
-    def _name_failed_callee(self, event: Event, error: Exception) -> str:  # noqa: ARG002 - the error has the name
+    def _name_failed_callee(self, event: Event, error: Exception) -> str:
         # A deferred statement fails at the commit, or in an awaited call of any later model.
-        name: str | None = None if deferred_at(error) else vars(error).get(_FAILED_FUNCTION)
-        return name or "one of Handlers.all()"
+        callee = None if deferred_at(error) else self._find_failed_callee(error)
+        return "one of Handlers.all()" if callee is None else name_failed(callee, event, error)
+
+    def _find_failed_callee(self, error: Exception) -> Callable[..., Any] | None:
+        """Return the `callee` at which an error has ended the loop of `_find` or `_call_each`.
+
+        Many deliveries share this object, in several threads. The traceback is the record of the one that has failed.
+        """
+        loops = Combination._find.__code__, Combination._call_each.__code__
+        for frame, _ in walk_tb(error.__traceback__):
+            if frame.f_code in loops and frame.f_locals.get("self") is self:
+                return frame.f_locals.get("callee")
+        return None
 
     def _has_function_for(self, event: Event) -> bool:
         return any(model.is_opaque or model.handlers._has_function_for(event) for model in self._models)
@@ -70,25 +78,20 @@ class Combination(BaseHandlers):
     def _find(self, event: Event) -> tuple[Callable[..., Awaitable[object]], Event]:
         calls: list[tuple[Callable[..., Any], Event]] = []
         for model in self._models:
-            try:
-                function, decoded = model.find(event)
-            except Exception as error:
-                vars(error)[_FAILED_FUNCTION] = name_failed(model.handlers, event, error)
-                raise
+            callee = model.handlers
+            function, decoded = (callee, event) if model.is_opaque else callee._find(event)
             if function is not ignore:
-                calls.append((function, decoded))
+                calls.append((model.wrap(function), decoded))
         return (partial(self._call_each, calls) if calls else ignore), event
 
     async def _call_each(self, calls: list[tuple[Callable[..., Any], Event]], _: Event, /, *more: Any) -> object:
-        for function, event in calls:
+        for callee, event in calls:
             try:
-                if await run_in(copy_context(), partial(self._call_function, function, event, *more)) is STOP:
+                if await run_in(copy_context(), partial(self._call_function, callee, event, *more)) is STOP:
                     return STOP
-            except Exception as error:
-                if isinstance(error, TypeError):
-                    # It may have been registered after the listener checked its handlers.
-                    check_parameters(function, "event", *["db"] * len(more))
-                vars(error)[_FAILED_FUNCTION] = name_failed(function, event, error)
+            except TypeError:
+                # It may have been registered after the listener checked its handlers.
+                check_parameters(callee, "event", *["db"] * len(more))
                 raise
         return None
 
