@@ -91,6 +91,8 @@ class EventTypes(Generic[E]):
         In addition to the errors of `NewEvent.of`, raises `InvalidArgument` if the class is not registered, or if
         `decode` would reject the event or return different values. To check this, `encode` parses the JSON again, which
         runs the validators of the class.
+
+        A named time zone is not stored: a `datetime` keeps only its offset, and a `time` loses its `ZoneInfo` entirely.
         """
         if isinstance(body, type):
             raise InvalidArgument(f"body must be an instance, not the class {body.__name__}")
