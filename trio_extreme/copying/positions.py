@@ -310,6 +310,13 @@ class Positions:
         return subject is not None and await self.pair.target.event(*subject) is not None
 
 
+def is_before(one: int | Position | None, other: int | Position | None) -> bool:
+    """Compare two numbers or two positions."""
+    if isinstance(one, int) and isinstance(other, int):
+        return one < other
+    return isinstance(one, Position) and isinstance(other, Position) and one < other
+
+
 def _subject(stream: str, event: Event) -> tuple[str, int] | None:
     """Return the stream and number of the event that this is or links to, if copies keep that one in its order."""
     if stream != ALL:

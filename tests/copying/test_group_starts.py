@@ -1,0 +1,139 @@
+"""Where a cut-over starts groups that have no checkpoint, and how much it reads to find that out."""
+
+import pytest
+
+from tests.copying.conftest import Clock, Servers
+from tests.copying.helpers import consume, events, scavenge
+from trio_extreme import ALL, END, START, Filter, NewEvent, PersistentSettings, open_connection
+from trio_extreme.embedded import open_node
+
+pytestmark = pytest.mark.slow
+
+WITHOUT_X = {"filter": Filter.by_type(regex="[^x]")}
+LOG_BYTES = 2_000_000
+
+
+@pytest.fixture
+async def grpc_servers(autojump_clock):
+    async with (
+        open_node(version="23.10", port=None) as old_node,
+        open_node(version="26.1", port=None) as new_node,
+        open_connection(old_node.connection_string, connect=old_node.connect) as old,
+        open_connection(new_node.connection_string, connect=new_node.connect) as new,
+    ):
+        yield Servers(old, new, old_node, new_node, Clock())
+
+
+async def delivered(conn, stream="s", group="g"):
+    return "".join(event.type for event in await consume(conn, stream, group) if len(event.type) == 1)
+
+
+async def fill_log(conn):
+    await conn.append("ballast", [NewEvent("small") for _ in range(100)])
+    for _ in range(20):
+        await conn.append("ballast", NewEvent("large", bytes(LOG_BYTES // 20)))
+    await conn.append("ballast", [NewEvent("small") for _ in range(100)])
+
+
+async def count_passes(servers, step):
+    before = servers.old.statistics().bytes_received
+    assert await step() == []
+    return round((servers.old.statistics().bytes_received - before) / LOG_BYTES)
+
+
+@pytest.mark.parametrize("streams", [5, pytest.param(50, marks=pytest.mark.long)])
+async def test_all_groups_share_one_pass(servers, streams):
+    for number in range(2 * streams):
+        await servers.old.create_persistent(f"s{number % streams}", f"g{number}")
+        await servers.old.append(f"s{number % streams}", events("ab"[number // streams]))
+    await fill_log(servers.old)
+    await servers.copy()
+    # The lists of a hundred groups are as large as the events.
+    one_pass = await count_passes(servers, lambda: read_log(servers.old))
+    for _ in range(2):
+        assert await count_passes(servers, servers.cut_over) <= one_pass
+    # The check also reads the names of the streams, their events, and the order of the log.
+    assert await count_passes(servers, servers.differences) <= 5 * one_pass
+    assert await delivered(servers.new, "s0", "g0") == "ab"
+    assert await delivered(servers.new, "s0", f"g{streams}") == "b"
+
+
+async def read_log(conn):
+    async for _ in conn.read_all():
+        pass
+    return []
+
+
+async def test_a_group_on_an_empty_stream_needs_no_pass(servers):
+    await servers.old.create_persistent("s", "g")
+    await fill_log(servers.old)
+    await servers.cut_over()
+    assert await count_passes(servers, servers.cut_over) == 0
+
+
+@pytest.mark.parametrize("start", [END, START])
+async def test_groups_on_the_log_share_one_pass_in_the_final_cut_over(grpc_servers, start):
+    servers = grpc_servers
+    for kind in "abc":
+        await servers.old.append("s", events(kind))
+        await servers.old.create_persistent(ALL, kind, PersistentSettings(start_from=start))
+    await fill_log(servers.old)
+    await servers.cut_over()
+    assert await count_passes(servers, servers.cut_over) <= 1
+    assert await delivered(servers.new, ALL, "a") == ("bc" if start is END else "abc")
+
+
+async def test_a_group_on_the_log_that_was_created_again_gets_its_new_start(grpc_servers):
+    servers = grpc_servers
+    await servers.old.create_persistent(ALL, "g")
+    await servers.old.append("s", events("a"))
+    await servers.cut_over()
+    await servers.old.delete_persistent(ALL, "g")
+    await servers.old.create_persistent(ALL, "g")
+    await servers.old.append("s", events("b"))
+    await servers.cut_over()
+    assert await delivered(servers.new, ALL) == "b"
+
+
+@pytest.mark.parametrize("is_scavenged", [False, True])
+@pytest.mark.parametrize(("kinds", "start"), [("ax", 2), ("xaxx", 3), ("xx", 2)])
+async def test_a_start_that_has_counted_left_out_events_is_corrected(servers, kinds, start, is_scavenged):
+    await servers.old.append("s", events(*kinds))
+    await servers.old.create_persistent("s", "g")
+    await servers.copy(**WITHOUT_X)
+    # As release 0.7.0 did.
+    await servers.new.create_persistent("s", "g", PersistentSettings(start_from=start))
+    await servers.old.append("s", events(*"bcd"))
+    if is_scavenged:
+        await servers.copy(**WITHOUT_X)
+        for name in "hij":
+            await servers.new.create_persistent("other", name)
+        await scavenge(servers.new)
+    await servers.cut_over(**WITHOUT_X)
+    assert servers.said("would have skipped events")
+    assert await delivered(servers.new) == "bcd"
+
+
+@pytest.mark.parametrize(("options", "start", "rest"), [({}, 3, "cd"), (WITHOUT_X, 2, "cd"), (WITHOUT_X, 3, "d")])
+async def test_a_start_that_the_operator_has_raised_stays_until_the_group_is_deleted(servers, options, start, rest):
+    await servers.old.append("s", events(*"ax"))
+    await servers.old.create_persistent("s", "g")
+    await servers.old.append("s", events(*"bcd"))
+    await servers.cut_over(**options)
+    await servers.new.update_persistent("s", "g", PersistentSettings(start_from=start))
+    await servers.cut_over(**options)
+    assert servers.said("keeps its start on the target")
+    assert await delivered(servers.new) == rest
+    await servers.new.delete_persistent("s", "g")
+    await servers.cut_over(**options)
+    assert await delivered(servers.new) == "bcd"
+
+
+async def test_a_start_that_the_operator_has_raised_to_a_future_event_stays(servers):
+    await servers.old.append("s", events(*"ax"))
+    await servers.old.create_persistent("s", "g")
+    await servers.cut_over(**WITHOUT_X)
+    await servers.new.update_persistent("s", "g", PersistentSettings(start_from=3))
+    await servers.old.append("s", events(*"bcd"))
+    await servers.cut_over(**WITHOUT_X)
+    assert await delivered(servers.new) == "d"
