@@ -12,6 +12,9 @@ Format 2 adds `format`, and:
 - `original`: the checkpoint in the source's log. It differs from `from` if an earlier target was abandoned
 - `source`, `target`: the landmarks of both logs, a few events by which each is recognised. Servers have no lasting id,
   and users may delete the record
+- `rejected`: present if the latest attempt was rejected. It has that attempt's `checkpoint` and the landmarks of its
+  `source`. With `alone`, there was no marker before, and the other members serve only releases up to 0.8.0, which
+  ignore `rejected`
 """
 
 from __future__ import annotations
@@ -20,8 +23,9 @@ import json
 from dataclasses import dataclass, field
 from datetime import timedelta
 from hashlib import sha256
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
+from trio_extreme.copying.placeholders import PLACEHOLDER_TYPE
 from trio_extreme.copying.record import PROGRESS, copies_in
 from trio_extreme.copying.servers import Source
 from trio_extreme.errors import BadRequest, CheckpointError, InvalidArgument, ServerError
@@ -32,6 +36,20 @@ FORMAT = 2
 
 Landmarks: TypeAlias = dict[Position, str]
 """A few events of a log: their positions, and digests of their ids and times. A copy has other times."""
+
+
+class Rejection(NamedTuple):
+    """A checkpoint that was not translated, after which its listener may run on either server."""
+
+    #: Empty if the checkpoint could not be loaded.
+    checkpoint: str
+    source: Landmarks
+    #: True if the marker records nothing but this rejection.
+    is_alone: bool
+
+    async def has_source(self, side: Source) -> bool:
+        """Return whether this is known to be the log from which the checkpoint was to be translated."""
+        return await _has_landmark(side, self.source)
 
 
 @dataclass(kw_only=True)
@@ -45,6 +63,7 @@ class Marker:
     is_done: bool = False
     source: Landmarks = field(default_factory=dict)
     target: Landmarks = field(default_factory=dict)
+    rejection: Rejection | None = None
 
     def __str__(self) -> str:
         members: dict[str, object] = {"format": FORMAT, "copy": self.copy, "from": self.replaced}
@@ -53,8 +72,11 @@ class Marker:
         if self.is_done:
             members["done"] = "yes"
         members["original"] = self.original
-        for side, landmarks in (("source", self.source), ("target", self.target)):
-            members[side] = {str(position): digest for position, digest in landmarks.items()}
+        members["source"] = _dump_landmarks(self.source)
+        members["target"] = _dump_landmarks(self.target)
+        if self.rejection is not None:
+            checkpoint, source, is_alone = self.rejection
+            members["rejected"] = {"checkpoint": checkpoint, "source": _dump_landmarks(source), "alone": is_alone}
         return json.dumps(members)
 
     def complete(self, stored: str) -> str:
@@ -78,31 +100,41 @@ def parse_marker(text: str, name: str) -> Marker:
         members = json.loads(text)
         if members.get("format", 1) not in (1, FORMAT):
             raise CheckpointError(f"the marker {name!r} has format {members['format']!r}; upgrade trio_extreme")
-        source, target = (
-            {Position.parse(position): digest for position, digest in members.get(side, {}).items()}
-            for side in ("source", "target")
-        )
+        rejection = None
+        if rejected := members.get("rejected"):
+            rejection = Rejection(str(rejected["checkpoint"]), _parse_landmarks(rejected["source"]), rejected["alone"])
         return Marker(
             copy=str(members["copy"]),
             replaced=str(members["from"]),
             original=str(members.get("original", members["from"])),
             translated=str(members["to"]) if "to" in members else None,
             is_done=bool(members.get("done")),
-            source=source,
-            target=target,
+            source=_parse_landmarks(members.get("source", {})),
+            target=_parse_landmarks(members.get("target", {})),
+            rejection=rejection,
         )
-    except (ValueError, KeyError, AttributeError, InvalidArgument):
+    except (ValueError, KeyError, TypeError, AttributeError, InvalidArgument):
         problem = f"the marker {name!r} is damaged, so it is unknown whether its checkpoint was translated"
         raise CheckpointError(f"{problem}; if the checkpoint belongs to the source, remove the marker") from None
+
+
+def _dump_landmarks(landmarks: Landmarks) -> dict[str, str]:
+    return {str(position): digest for position, digest in landmarks.items()}
+
+
+def _parse_landmarks(stored: dict[str, str]) -> Landmarks:
+    return {Position.parse(position): digest for position, digest in stored.items()}
 
 
 async def find_landmarks(side: Source) -> Landmarks:
     """Return the first event of a log, and events of programs near both ends. Any of them identifies the log."""
     oldest = await side.read_log(None)
     newest = await side.read_log(None, backwards=True)
-    events = list(oldest[:1])
+    first = await side.event_at(None)
+    events = [] if first is None else [first]
     for page in (oldest, newest):
-        events += [event for event in page if not event.stream.startswith("$")][:1]
+        # The placeholders of a backup are not in the log of its server.
+        events += [event for event in page if not event.stream.startswith("$") and event.type != PLACEHOLDER_TYPE][:1]
     return {event.position: _digest(event) for event in events}
 
 

@@ -47,9 +47,9 @@ async def store_whole(store: Checkpoints, name: str, text: str) -> None:
             await store.replace(db, row_name(name, number), row)
 
 
-def first_of(text: str) -> str:
-    """Return the first partition's checkpoint, as a listener without partitions would store it."""
-    return split_layout(json.loads(text)[0])[1] if text.startswith(_START) else text
+def split_whole(text: str) -> list[str]:
+    """Return each partition's checkpoint, as a listener without partitions would store it."""
+    return [split_layout(row)[1] for row in json.loads(text)] if text.startswith(_START) else [text]
 
 
 async def translate_whole(text: str, translate: Callable[[str], Awaitable[str]]) -> str:
