@@ -3,10 +3,12 @@
 from datetime import timedelta
 
 import pytest
+import trio
 
 from tests.copying.helpers import EAGER, consume, events, read, types
 from trio_extreme import ANY, START, Filter, NewEvent, StreamMetadata
 from trio_extreme.copying import translate_checkpoint
+from trio_extreme.copying.writer import Writer
 
 pytestmark = pytest.mark.slow
 
@@ -120,3 +122,27 @@ async def test_a_merge_accepts_own_events_at_the_numbers_of_a_left_out_end(serve
     await servers.new.append("s", events(*"bcd"))
     await servers.cut_over(merge=True, **WITHOUT_X)
     assert await types(servers.new, "s") == "abcd"
+
+
+async def test_events_that_arrive_during_a_cut_over_are_not_taken_for_a_left_out_end(servers, monkeypatch):
+    late = events(*"bc")
+
+    async def append_first(stream, *, last_number=servers.old.last_number, **options):
+        if stream == "s" and late:
+            await servers.old.append("s", [late.pop(0), late.pop(0)])
+        return await last_number(stream, **options)
+
+    async def delay_new_events(*args, write=Writer.write, **options):
+        await trio.sleep(5)
+        await write(*args, **options)
+
+    await servers.old.update_metadata("s", max_count=5)
+    await servers.old.append("s", events("a"))
+    async with servers.open(**WITHOUT_X) as copier:
+        await copier.caught_up()
+        monkeypatch.setattr(servers.old, "last_number", append_first)
+        monkeypatch.setattr(Writer, "write", delay_new_events)
+        await copier.cut_over()
+        await copier.caught_up()
+    assert await servers.numbers("s") == list(enumerate("abc"))
+    assert not servers.said("is renumbered")
