@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any, TypeAlias
 
 import trio
@@ -62,8 +61,10 @@ class Pager:
     def __del__(self) -> None:
         if self._trio is not None and (self._ahead is not None or self.cursor.read is not None):
             # This can run at any moment, and in any thread.
-            with suppress(trio.RunFinishedError):
+            try:  # noqa: SIM105 - a lazy import of `suppress` fails while Python shuts down
                 self._trio.run_sync_soon(_release, self._requests, self._ahead, self.cursor)
+            except trio.RunFinishedError:
+                pass
 
     async def fetch(self, start: int | Position, deadline: float, limit: int = sys.maxsize) -> Any:
         """Return the next page: the one that `fetch_ahead` requested, or a new one. Raises what a read raises."""
