@@ -340,16 +340,18 @@ class CatchUpSubscription(SingleSubscription[E]):
         self._report_caught_up()
 
     async def _listen(self) -> None:  # noqa: ASYNC910 - the mailbox waits, also after it has ended
-        assert self._mailbox is not None
+        # Another task may stop the subscription during the wait, which clears the field.
+        mailbox = self._mailbox
+        assert mailbox is not None
         try:
-            items = await self._mailbox.take()
+            items = await mailbox.take()
         except Interrupted:
             self._interrupted = True
             self._reset()
         except _Overflowed:
             self._fall_behind()
         else:
-            self._accept_items(items, self._mailbox.session)
+            self._accept_items(items, mailbox.session)
 
     def _fall_behind(self) -> None:
         if self._caught_up_reported:
