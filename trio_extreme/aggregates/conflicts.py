@@ -57,8 +57,8 @@ class Conflicts:
             raise conflict.doubt or TooManyConflicts(conflict.stream, ATTEMPTS)
         for history in self._histories.values():
             history.is_contended = True
-        await trio.sleep(uniform(0, next(self._pauses)))  # noqa: S311 - no secret
         with self.keeping_doubt():
+            await trio.sleep(uniform(0, next(self._pauses)))  # noqa: S311 - no secret
             await self._reach(conflict)
             for history in self._histories.values():
                 if history.stream != conflict.stream:
@@ -68,7 +68,8 @@ class Conflicts:
     def keeping_doubt(self) -> Iterator[None]:
         """Raise `OutcomeUnknown` for an error in the block, if the append before the last conflict may be written."""
         try:
-            yield
+            with self._conn._engine.requests.until_ended():  # noqa: SLF001 - as in `settings_of`
+                yield
         except Exception as error:
             if self.doubt is None:
                 raise

@@ -7,7 +7,8 @@ Rule 2: every error is stored in its request, and raised in the caller's task.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from math import inf
 from operator import attrgetter
@@ -85,6 +86,8 @@ class RequestManager:
         self._current = current
         # Each with the last answer that said "later".
         self._requests: dict[PendingRequest[Any], TrioExtremeError | None] = {}
+        # The blocks of `until_ended`, each with its argument.
+        self._waits: dict[trio.CancelScope, bool] = {}
         self._serial = 0
         # Until when writes may be swallowed because the cluster elects a master; 0 when that is over.
         self._electing_until = 0.0
@@ -312,6 +315,29 @@ class RequestManager:
         self.ended, self.owner = error, None
         for request in tuple(self._requests):
             request.fail(error)
+        for scope, is_in_doubt in self._waits.items():
+            scope.shield = is_in_doubt
+            scope.cancel()
+
+    @contextmanager
+    def until_ended(self, *, is_in_doubt: bool = False) -> Iterator[None]:
+        """Interrupt the block when the connection ends, and raise the connection's error.
+
+        A write needs this around each wait that is not for the server. The asyncio and blocking APIs cancel a call that
+        outlasts its connection, and then cannot tell whether it has written something. With `is_in_doubt`, the error is
+        raised even if that cancellation comes while the block is still cleaning up.
+        """
+        with trio.CancelScope() as scope:
+            if self.ended is not None:
+                scope.cancel()
+            self._waits[scope] = is_in_doubt
+            try:
+                yield
+            finally:
+                del self._waits[scope]
+        if scope.cancelled_caught:
+            assert self.ended is not None
+            raise copy_error(self.ended)
 
     # --- outcomes
 
@@ -393,7 +419,11 @@ class RequestManager:
             self.order.take_back(request)
         if request in self._requests:
             self._requests[request] = later.error
-        await trio.sleep_until(wake)
+        try:
+            with self.until_ended():
+                await trio.sleep_until(wake)
+        except TrioExtremeError:
+            raise request.failure(self.ended)  # noqa: B904 - `failure` sets the cause
         await self._send_again(request)
 
     async def _renew(self, request: PendingRequest[Any], refusal: ServerError) -> bool:
@@ -411,7 +441,7 @@ class RequestManager:
         if request.ticket:
             self.order.take_back(request)
         try:
-            with trio.fail_at(request.deadline):
+            with trio.fail_at(request.deadline), self.until_ended(is_in_doubt=request.doubtful):
                 is_replaced = await current.renew(used, refusal)
         except trio.TooSlowError:
             raise request.failure(self.out_of_time()) from refusal
