@@ -1,0 +1,81 @@
+"""`stop` and `resume` do not wait for Trio's thread, but must not overtake calls that wait for the connection."""
+
+import asyncio
+from types import SimpleNamespace
+
+from tests.faces.using import AIO, in_face, until, write
+from trio_extreme import STOP, MemoryCheckpoints, aio
+
+
+@in_face
+async def test_stop_ends_a_run_although_the_server_does_not_respond(face, server, settings):
+    logins = []
+    started = []
+    handled = []
+
+    @face.function
+    async def get_credentials():
+        logins.append(True)
+        return settings.credentials
+
+    @face.function
+    async def handle(event):
+        handled.append(event.number)
+        listener.stop()
+
+    async def run():
+        await face.do(listener.run(task_status=SimpleNamespace(started=lambda: started.append(True))))
+
+    write(settings, 1, group=True)
+    server.call(lambda node: node.faults.pause())
+    conn = face.module.open_connection(settings.replace(username="", password="", get_credentials=get_credentials))
+    listener = face.module.GroupListener(conn, "people", "group", handle)
+    task = face.start(run())
+    await until(face, lambda: logins)
+    listener.stop()
+    await face.join(task)
+    assert (started, handled) == ([True], [])
+
+    server.call(lambda node: node.faults.resume())
+    listener.stop()
+    await run()
+    assert handled == [0]
+    await face.do(conn.close())
+
+
+async def ignore(_):
+    pass
+
+
+@in_face
+async def test_stop_ends_twenty_runs_that_have_only_taken_their_first_step(settings):
+    write(settings, 1, group=True)
+    conn = aio.open_connection(settings)
+    listeners = [aio.GroupListener(conn, "people", "group", ignore) for _ in range(20)]
+    # First on an unused connection, and then on an open one.
+    for _ in range(2):
+        async with asyncio.TaskGroup() as tasks:
+            for listener in listeners:
+                tasks.create_task(listener.run())
+                await asyncio.sleep(0)
+                listener.stop()
+        await conn.ping()
+    await conn.close()
+
+
+@in_face
+async def test_resume_does_not_overtake_pause(settings):
+    async def handle(_):
+        return STOP
+
+    write(settings, 1)
+    conn = aio.open_connection(settings)
+    listener = aio.Listener(conn, "people", handle, checkpoints=MemoryCheckpoints())
+    pausing = asyncio.create_task(listener.pause())
+    await asyncio.sleep(0)
+    listener.resume()
+    await pausing
+    running = asyncio.create_task(listener.run())
+    await until(AIO, running.done)
+    await running
+    await conn.close()
