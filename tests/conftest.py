@@ -4,9 +4,10 @@ import compileall
 import gc
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
 import trio_extreme
 from tests.faces.adapter import run_through
@@ -14,14 +15,14 @@ from tests.faces.selection import faces_of, is_superfluous
 from tests.support.helpers import assert_nothing_left
 from tests.support.leaks import run_watched
 from tests.support.server import run_with_timeout
-from trio_extreme import open_connection
-from trio_extreme.embedded import VERSIONS, open_node
+from trio_extreme import Settings, open_connection
+from trio_extreme.embedded import VERSIONS, open_cluster, open_node
 
 pytest_plugins = ["tests.support.server_option"]
 
-# Other work on the machine must not fail a test, so no example has a deadline.
-settings.register_profile("default", deadline=None, max_examples=40)
-settings.register_profile("long", deadline=None, max_examples=400)
+# Other work on the machine must not fail a test, so neither running nor generating an example has a time limit.
+settings.register_profile("default", deadline=None, max_examples=40, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile("long", deadline=None, max_examples=400, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("default")
 
 
@@ -90,10 +91,17 @@ def version(request):
 
 
 @pytest.fixture
-async def node(version, autojump_clock, real_server):
-    """An empty node in memory, or the server of `--server`."""
+async def node(version, autojump_clock, real_server, pytestconfig):
+    """An empty node in memory, the server of `--server`, or the cluster of `--cluster`."""
     if real_server:
         yield real_server
+        return
+    if pytestconfig.getoption("cluster"):
+        async with open_cluster(port=None, version=version) as cluster:
+            leader = await cluster.wait_for_master()
+            scheme, options = ("esdb", "?tls=false") if leader.settings.grpc else ("eventstore+seeds", "")
+            url = f"{scheme}://admin:changeit@127.0.0.1:2113,127.0.0.1:2114,127.0.0.1:2115{options}"
+            yield SimpleNamespace(settings=Settings.from_url(url), connect=cluster.connect)
         return
     async with open_node(port=None, version=version) as opened:
         yield opened

@@ -7,7 +7,16 @@ from tests.support.answers import ReadOne, Written, not_written, page, written
 from tests.support.helpers import assert_nothing_left
 from tests.support.lost import AT_ONCE, open_over
 from tests.support.peer import ANONYMOUS, Call, Peer, open_to
-from trio_extreme import NO_STREAM, Credentials, OperationTimedOut, OutcomeUnknown, ReadOnly, WrongExpectedVersion
+from trio_extreme import (
+    NO_STREAM,
+    Credentials,
+    NewEvent,
+    OperationTimedOut,
+    OutcomeUnknown,
+    ReadOnly,
+    StreamMetadata,
+    WrongExpectedVersion,
+)
 from trio_extreme.client.connection import UPDATE_ATTEMPTS
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
@@ -115,3 +124,13 @@ async def test_custom_keys_are_written_as_they_were_when_the_call_began(node, co
         await trio.sleep(0.5)
         custom["owner"] = "ben"
     assert (await conn.get_metadata("s")).custom == {"owner": "ana"}
+
+
+async def test_unlike_set_metadata_it_keeps_the_events_of_a_deleted_stream_hidden(conn):
+    await conn.append("cart", NewEvent("Old"))
+    await conn.delete_stream("cart", expected=0)
+    await conn.append("cart", NewEvent("New"))
+    await conn.update_metadata("cart", max_count=10)
+    assert [event.type async for event in conn.read_stream("cart")] == ["New"]
+    await conn.set_metadata("cart", StreamMetadata(max_count=10))
+    assert [event.type async for event in conn.read_stream("cart")] == ["Old", "New"]

@@ -1,6 +1,8 @@
 """`pytest --server URL` runs the tests with the marker `server` against a running server, on the real clock.
 
-Without the option, they run on the embedded node like all others. CONTRIBUTING.md has the rules for these tests.
+`pytest --cluster` runs them against an embedded cluster in memory, over both protocols.
+
+Without an option, they run on the embedded node like all others. CONTRIBUTING.md has the rules for these tests.
 """
 
 import json
@@ -21,10 +23,19 @@ VERSION = pytest.StashKey[str]()
 
 def pytest_addoption(parser):
     parser.addoption("--server", metavar="URL", help="run only the tests marked `server`, against this server")
+    parser.addoption(
+        "--cluster", action="store_true", help="run only the tests marked `server`, against an embedded cluster"
+    )
 
 
 def pytest_configure(config):
-    if (url := config.getoption("server")) is None:
+    url = config.getoption("server")
+    if url is not None and config.getoption("cluster"):
+        raise pytest.UsageError("--server and --cluster cannot be combined; pass the URL of a cluster to --server")
+    if url is not None or config.getoption("cluster"):
+        # This replaces the default of pyproject.toml, which leaves out the slow tests. `-k` still selects.
+        config.option.markexpr = "server and not faces"
+    if url is None:
         return
     try:
         settings = config.stash[SETTINGS] = Settings.from_url(url)
@@ -32,8 +43,6 @@ def pytest_configure(config):
     except TrioExtremeError as error:
         msg = f"--server needs the URL of a running server, with the login of an administrator: {error}"
         raise pytest.UsageError(msg) from None
-    # This replaces the default of pyproject.toml, which leaves out the slow tests. `-k` still selects.
-    config.option.markexpr = "server and not faces"
 
 
 def pytest_report_header(config):
@@ -63,11 +72,13 @@ async def ask_web_interface(settings):
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_generate_tests(metafunc):
-    """Run each test once, and not once for each version that the node imitates."""
+    """Run each test once for each protocol of the server, and not for each version that the node imitates."""
     test = metafunc.definition
-    if SETTINGS in metafunc.config.stash and test.get_closest_marker("server"):
+    config = metafunc.config
+    if test.get_closest_marker("server") and (VERSION in config.stash or config.getoption("cluster")):
+        versions = [config.stash[VERSION]] if VERSION in config.stash else ["23.10", "26.1"]
         test.own_markers[:] = [mark for mark in test.own_markers if mark.args[:1] != ("version",)]
-        test.add_marker(pytest.mark.parametrize("version", [metafunc.config.stash[VERSION]]))
+        test.add_marker(pytest.mark.parametrize("version", versions))
 
 
 @pytest.fixture(autouse=True)
