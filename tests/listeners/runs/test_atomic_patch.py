@@ -198,7 +198,7 @@ async def test_dead_letters_are_not_applied_twice(bank, has_policy):
     async with running(listener := bank.listener()):
         await bank.catch_up(listener)
         patcher = listener if has_policy else bank.listener(on_error=None)
-        with pytest.raises(CheckpointError, match=r"'balances' has dead letters \(2\), .* retry or discard them"):
+        with pytest.raises(CheckpointError, match=r"'balances' has dead letters \(2\), .* fix the handler"):
             await patcher.patch(seen := Seen(), atomic=True)
         bank.bad.clear()
         await bank.until_whole(listener)

@@ -158,7 +158,7 @@ async def test_a_role_that_may_not_read_the_dead_letters_is_refused(conn, dsn):
         patch = partial(listen(conn, model.insert, checkpoints=store).patch, model.insert, atomic=True)
         await patch()
         query(dsn, CREATE.format(table=TABLE))
-        with pytest.raises(CheckpointError, match=f"may not read the table {TABLE}.* retry or discard"):
+        with pytest.raises(CheckpointError, match=f"may not read the table {TABLE}.* grant SELECT"):
             await patch()
         assert model.rows() == [0, 0, 1, 1]
         query(dsn, f"GRANT SELECT ON {TABLE} TO clerk")

@@ -1,0 +1,132 @@
+"""`reached` and `patch` of a listener whose secondary index lags behind the log."""
+
+import pytest
+import trio
+
+from tests.checkpoints.models import PostgresModel, SqliteModel
+from tests.support.database_clock import jumping_between_statements
+from tests.support.helpers import new_events
+from tests.support.index_lag import IndexLag
+from tests.support.listening import Seen, listen, running
+from trio_extreme import ALL, CheckpointError, Filter, NewEvent
+from trio_extreme.embedded.grpc import indexes, reading
+
+ORDERS = Filter.by_index("$idx-ce-order")
+
+
+@pytest.fixture
+def version():
+    return "26.1"
+
+
+@pytest.fixture
+def lag(conn, monkeypatch):
+    return IndexLag(conn, monkeypatch)
+
+
+async def write_megabytes(conn):
+    for _ in range(3):
+        written = await conn.append("other-1", NewEvent("Large", b"x" * 500_000))
+    return written
+
+
+async def check_waiting(conn, lag, model, **options):
+    active, standby, script = (
+        listen(conn, model.insert, ALL, checkpoints=model.store(), standby=True, **options) for _ in range(3)
+    )
+    async with running(active), running(standby):
+        await active.reached(await conn.append("order-1", NewEvent("Placed")))
+        lag.stop_at(await conn.head())
+        await conn.append("$results", [NewEvent("Placed") for _ in range(150)])
+        written = await conn.append("order-1", NewEvent("Placed"))
+        for listener in (active, standby, script):
+            with pytest.raises(trio.TooSlowError), trio.fail_after(1):
+                await listener.reached(written)
+        await lag.end()
+        await standby.reached(written)
+        assert model.rows() == [0, 1]
+
+
+@pytest.mark.parametrize("index", ["$idx-ce-order", "$idx-et-Placed", "$idx-all"])
+async def test_reached_waits_for_the_index_in_every_replica(conn, lag, path, index):
+    await check_waiting(conn, lag, SqliteModel(path), filter=Filter.by_index(index))
+
+
+@pytest.mark.slow
+@pytest.mark.postgres
+async def test_reached_waits_for_the_index_with_partitions(conn, lag, dsn, autojump_clock, monkeypatch):
+    autojump_clock.autojump_threshold = float("inf")
+    async with jumping_between_statements(autojump_clock, monkeypatch):
+        await check_waiting(conn, lag, PostgresModel(dsn), filter=ORDERS, partitions=2)
+    autojump_clock.autojump_threshold = 0
+
+
+@pytest.mark.parametrize("index", ["$idx-ce-order", "$idx-ce-big-order"])
+async def test_reached_does_not_wait_for_events_that_the_index_never_gets(conn, lag, seen, index):
+    lag.stop_at(await conn.head())
+    async with running(listener := listen(conn, seen, ALL, filter=Filter.by_index(index))):
+        for stream, type_ in [("orders-1", "Placed"), ("big-order-1", "Placed"), ("order-1", "$note"), ("$own", "A")]:
+            with trio.fail_after(1):
+                await listener.reached(await conn.append(stream, NewEvent(type_)))
+                await listener.reached(await conn.head())
+
+
+async def test_unindexed_events_are_downloaded_once(conn, seen):
+    await conn.append("$results", [NewEvent("Result", b"x" * 200) for _ in range(500)])
+    async with running(listener := listen(conn, seen, ALL, filter=Filter.by_index("$idx-all"))):
+        await listener.reached(await conn.head())
+        before = conn.statistics().bytes_received
+        await listener.reached(await conn.append("$results", NewEvent("Result")))
+        assert conn.statistics().bytes_received - before < 5000
+
+
+async def test_the_server_does_not_search_the_long_log_that_it_has_indexed(conn, lag, seen, monkeypatch):
+    def note_search(store, start, count, matches, *arguments, **options):
+        if matches is not None:
+            starts.append(start.commit)
+        return log_pages(store, start, count, matches, *arguments, **options)
+
+    starts = []
+    log_pages = reading.log_pages
+    monkeypatch.setattr(reading, "log_pages", note_search)
+    lag.stop_at(indexed := (await write_megabytes(conn)).position)
+    written = await conn.append("order-1", NewEvent("Placed"))
+    async with running(listener := listen(conn, seen, ALL, filter=ORDERS)):
+        with pytest.raises(trio.TooSlowError), trio.fail_after(1):
+            await listener.reached(written)
+    assert min(starts) == indexed.commit
+
+
+async def test_an_event_that_is_indexed_during_the_search_is_not_skipped(conn, lag, path, monkeypatch):
+    def find_index(options):
+        if "$idx-all" in options.filter.stream_identifier.prefix:
+            lag.stop_at(end.position)
+        return indexes.find_index(options)
+
+    model = SqliteModel(path)
+    async with running(listener := listen(conn, model.insert, ALL, filter=ORDERS, checkpoints=model.store())):
+        await listener.reached(await conn.append("order-1", NewEvent("Placed")))
+    lag.stop_at(await conn.head())
+    written = await conn.append("order-1", NewEvent("Placed"))
+    end = await write_megabytes(conn)
+    monkeypatch.setattr(reading, "find_index", find_index)
+    with pytest.raises(trio.TooSlowError), trio.fail_after(1):
+        await listen(conn, model.insert, ALL, filter=ORDERS, checkpoints=model.store()).reached(written)
+
+
+@pytest.mark.parametrize("atomic", [False, True])
+async def test_a_patch_waits_a_moment_for_the_index_and_then_raises(conn, lag, path, seen, atomic):
+    async def end_lag():
+        await trio.sleep(1)
+        await lag.end()
+
+    listener = listen(conn, seen, ALL, filter=ORDERS, checkpoints=SqliteModel(path).store())
+    async with running(listener) as nursery:
+        indexed = await conn.append("order-1", new_events(1))
+        await listener.reached(await conn.append("order-1", new_events(2)))
+        lag.stop_at(indexed.position)
+        with pytest.raises(CheckpointError, match="the patch would miss events"):
+            await listener.patch(Seen(), atomic=atomic)
+        nursery.start_soon(end_lag)
+        await listener.patch(patched := Seen(), atomic=atomic)
+    assert patched.checkpoints == seen.checkpoints

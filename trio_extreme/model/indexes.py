@@ -1,0 +1,30 @@
+"""Which events of the log a server puts into its built-in secondary indexes.
+
+Readers and listeners search the log for these events where an index has a gap, or lags behind the log.
+"""
+
+from __future__ import annotations
+
+import re
+
+from trio_extreme.model.filters import Filter
+
+EVERYTHING = "$idx-all"
+_BY_CATEGORY = "$idx-ce-"
+_BY_TYPE = "$idx-et-"
+
+
+def filter_for_log(index: str) -> Filter | None:
+    """Return a filter that finds at least the events of an index in the log, or None for a user-defined index."""
+    if index.startswith(_BY_CATEGORY):
+        return Filter.by_stream(regex=rf"^{re.escape(index.removeprefix(_BY_CATEGORY))}(-|\z)")
+    if index.startswith(_BY_TYPE):
+        return Filter.by_type(regex=rf"^{re.escape(index.removeprefix(_BY_TYPE))}\z")
+    return Filter.exclude_system() if index == EVERYTHING else None
+
+
+def is_in_index(index: str, stream: str, type: str) -> bool:
+    """Return whether an event belongs to a built-in index. System events and links belong to none."""
+    if stream.startswith("$") or type.startswith("$"):
+        return False
+    return index in (EVERYTHING, _BY_CATEGORY + stream.partition("-")[0], _BY_TYPE + type)
