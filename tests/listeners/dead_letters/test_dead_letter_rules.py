@@ -460,7 +460,7 @@ def parts():
     run.progress.checkpoint = 0
     parts = SimpleNamespace(run=run, monitor=Mock(poll_at=inf, is_full=True), source=Mock())
     options = {"handle": None, "takes_lists": False, "drains_busy_keys": True, "decode_retries": None, "errors": None}
-    parts.queues = queues.KeyQueues(run, parts.monitor, parts.source, Mock(), **options)
+    parts.queues = queues.KeyQueues(run, parts.monitor, parts.source, Mock(), lacks_function=Mock(), **options)
     return parts
 
 

@@ -41,7 +41,10 @@ _AFTER_CHANGE = 0.25
 _ROWS_PER_SECOND = 2000
 """A poll reads every entry, so the polls of a long queue are further apart: they read at most this many per second."""
 
-_OTHER_REMEDIES = "; or else discard them, or call rebuild(), on a listener that is not started"
+_OTHER_REMEDIES = (
+    "; or else stop all replicas, and call rebuild() on a listener that is not started. If you discard them, the read "
+    "model lacks their events"
+)
 
 
 class QueueFull(CheckpointError):
@@ -177,7 +180,8 @@ class DeadLetterMonitor:
         if self.is_full:
             raise QueueFull(
                 f"the dead-letter queue of {self._who} is full ({self.entries:,} entries), so it does not advance. "
-                "It keeps retrying: deploy a handler that accepts these events, or discard entries"
+                "It keeps retrying: deploy a handler that accepts these events. If you discard entries, the read model "
+                "lacks their events"
             )
         await table.add(rows)
 
@@ -195,6 +199,10 @@ class DeadLetterMonitor:
         if self.summary is not None:
             # A later read may have seen the commit. Subtracting again could report 0 while an entry is left.
             self._note(_without(self.summary, row) if self.reads == reads_before else self.summary)
+
+    def note_foreign_change(self) -> None:
+        """Let the next poll read the heads, whatever the totals are."""
+        self._expected = None
 
     def note_cleared(self) -> None:
         if self.summary is not None:

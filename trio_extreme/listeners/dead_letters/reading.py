@@ -79,5 +79,5 @@ async def _read(source: Source, row: Row) -> Event | None:
         return None
     raise OtherEvent(
         f"the dead letter at {row.checkpoint} is event {row.id}, but the server has {event!r} there: connect to the "
-        "server that it came from, discard the entry, or call rebuild()"
+        "server that it came from, or call rebuild(). If you discard the entry, the read model lacks its event"
     )
