@@ -6,7 +6,7 @@ import traceback
 from contextlib import suppress
 
 import pytest
-from sqlalchemy import NullPool
+from sqlalchemy import NullPool, create_engine, text
 
 from tests.checkpoints.drivers import MYSQL_DRIVERS, inserting, replicas
 from tests.checkpoints.models import ROWS
@@ -226,3 +226,34 @@ def test_an_older_table_that_ignores_case_is_reported(driver, start, shop, caplo
     (record,) = caplog.records
     assert record.levelno == logging.ERROR
     assert "listener 'Sales' uses the checkpoint 'sales'" in record.getMessage()
+
+
+@only("pymysql")
+def test_listeners_that_have_shared_a_row_are_correct_after_a_new_name_and_rebuilds(
+    driver, start, shop, settings, mariadb
+):
+    def model(table, name):
+        async def handle(event, db):
+            await driver.execute(db, f"INSERT INTO {table} VALUES ({event.number})")  # noqa: S608 - our own
+
+        return start(handle, name=name, standby=True)
+
+    def rebuild(table, name):
+        store = SqlAlchemyCheckpoints(create_engine(mariadb.url.replace("://", "+pymysql://"), poolclass=NullPool))
+        script = blocking.Listener(conn, "people", blocking.Handlers(), checkpoints=store, name=name)
+        script.rebuild(lambda db: db.execute(text(f"DELETE FROM {table}")))  # noqa: S608 - our own
+        script.reached(3)
+
+    shop.query("CREATE TABLE trio_extreme_checkpoints (name VARCHAR(255) PRIMARY KEY, checkpoint TEXT NOT NULL)")
+    shop.query("CREATE TABLE other (number INTEGER)")
+    for table, name, last in [("seen", "sales", 1), ("other", "Sales", 3)]:
+        shop.append(2)
+        replica = model(table, name)
+        replica.until_at(last)
+        replica.stop()
+    with blocking.open_connection(settings) as conn:
+        for table, name in [("seen", "sales"), ("other", "revenue")]:
+            for _ in range(2):
+                model(table, name).until_at(3)
+            rebuild(table, name)
+            assert sorted(shop.query(f"SELECT * FROM {table}")) == [(0,), (1,), (2,), (3,)]  # noqa: S608 - our own

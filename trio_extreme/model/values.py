@@ -63,7 +63,7 @@ def explain_no_position(text: str) -> str:
         return ""
     return (
         "servers from 24.2 to 24.10.4 send it for a filter that has matched nothing yet, and its subscriber has "
-        "handled no event since; remove the checkpoint and start from the beginning"
+        "handled no event since; empty its read model, remove the checkpoint and start from the beginning"
     )
 
 

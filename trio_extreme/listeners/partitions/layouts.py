@@ -33,7 +33,10 @@ FORMER_DEFAULT_KEY = "stream"
 
 KEY_VERSION = re.compile(r"[A-Za-z0-9_.-]{1,40}")
 
-_PREFIX = re.compile(rf"format 3, ([1-9][0-9]{{0,2}}) partitions by key ({KEY_VERSION.pattern}): ")
+FORMAT_PREFIX = "format 3, "
+"""The beginning of each row of a listener with more than one partition."""
+
+_PREFIX = re.compile(rf"{FORMAT_PREFIX}([1-9][0-9]{{0,2}}) partitions by key ({KEY_VERSION.pattern}): ")
 
 
 class Layout(NamedTuple):
@@ -50,7 +53,9 @@ class Layout(NamedTuple):
     @property
     def prefix(self) -> str:
         """The beginning of each row's text."""
-        return "" if self.partitions == 1 else f"format 3, {self.partitions} partitions by key {self.key_version}: "
+        return (
+            "" if self.partitions == 1 else f"{FORMAT_PREFIX}{self.partitions} partitions by key {self.key_version}: "
+        )
 
     def suits(self, key_version: str) -> bool:
         """Return whether a replica with this key can tell the partition of an event."""
@@ -101,8 +106,8 @@ def parse_rows(rows: Mapping[int, str], stream: str, where: str) -> Stored | Non
     else:
         return Stored(layout, texts, tuple(from_text(text, stream, where) for text in texts))
     raise CheckpointError(
-        f"{where}: {problem}. Continuing could apply events twice: restore the rows, or call rebuild() on a listener "
-        "with partitions="
+        f"{where}: {problem}. Continuing could apply events twice: restore all its rows together with the read model, "
+        "or call rebuild() on a listener with partitions="
     )
 
 
