@@ -22,6 +22,8 @@ _IGNORED = {"stream", "number", "created", "position", "link", "retry_count"}
 _IGNORED |= {"parked", "listener", "error", "reason", "added", "format", "backup"}
 _KNOWN = {"type", "id", "is_json", "data", "data_text", "data_base64"}
 _KNOWN |= {"metadata", "metadata_text", "metadata_base64"}
+_ACCEPTED = _KNOWN | _IGNORED
+_CONTENT_KEYS = {name: (name, f"{name}_text", f"{name}_base64") for name in ("data", "metadata")}
 _HTTP_KEYS = {"eventid": "id", "eventtype": "type", "data": "data", "metadata": "metadata"}
 """Our keys for those of the servers' HTTP interface, which ignores their case."""
 
@@ -31,6 +33,9 @@ SCANNER = json.JSONDecoder(parse_int=len, parse_float=len, object_pairs_hook=len
 _DEEPEST = 500
 """Levels of JSON in an exported line. Python parses about 1,000, less the depth of the caller's stack."""
 _STEPS = {ord("["): 1, ord("{"): 1, ord("]"): -1, ord("}"): -1}
+
+# With options, `json.dumps` and `json.loads` make such an object for each call, which takes as long as the work.
+_ENCODER = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
 
 
 def depths(text: bytes, brackets: bytes) -> Iterator[int]:
@@ -44,7 +49,7 @@ def depths(text: bytes, brackets: bytes) -> Iterator[int]:
 def dump(value: object) -> bytes:
     """Return a value as JSON on one line, without a line end."""
     # JSON can express half of a surrogate pair as an escape, UTF-8 cannot.
-    return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode(errors="backslashreplace")
+    return _ENCODER.encode(value).encode(errors="backslashreplace")
 
 
 # --- printing
@@ -54,36 +59,49 @@ def to_line(event: Event, **more: object) -> bytes:
     """Return a line of JSON, with more keys at its end. JSON data keeps its spelling, to the last digit."""
     position = None if event.position is None else str(event.position)
     link = None if event.link is None else {"stream": event.link.stream, "number": event.link.number}
-    head = _head(event, created=created_text(event), position=position, link=link)
+    head = _head(event, event.stream)
+    origin = dump({"created": created_text(event), "position": position, "link": link})[1:-1]
     data = _content("data", event.data, maybe_json=event.is_json)
     tail = b"," + dump(more)[1:-1] if more else b""
-    return b"{%s,%s,%s%s}\n" % (head, data, _content("metadata", event.metadata), tail)
+    return b"{%s,%s,%s,%s%s}\n" % (head, origin, data, _content("metadata", event.metadata), tail)
 
 
 def to_exact_line(event: RecordedEvent) -> bytes:
     """Return a line of JSON from which `parse_event` makes the same event, to the last byte."""
-    head = _head(event, is_json=event.is_json, created=created_text(event))
-    data = _content("data", event.data, maybe_json=event.is_json and _fits_in_line(event.data))
-    # `null` in a line means that there is no metadata.
-    maybe_json = _fits_in_line(event.metadata) and event.metadata != b"null"
-    return b"{%s,%s,%s}\n" % (head, data, _content("metadata", event.metadata, maybe_json=maybe_json))
+    return b"{%s}\n" % exact_members(event, event.stream, event.data)
 
 
-def _head(event: RecordedEvent, **more: object) -> bytes:
-    """Return the members before the data, without braces."""
-    return dump({"stream": event.stream, "number": event.number, "id": str(event.id), "type": event.type, **more})[1:-1]
+def exact_members(event: RecordedEvent, stream: str, data: bytes) -> bytes:
+    """Return the members of an exact line, without braces, with this stream and data in place of the event's."""
+    is_marked = event.is_json
+    metadata = event.metadata
+    return b'%s,"is_json":%s,"created":"%s",%s,%s' % (
+        _head(event, stream),
+        b"true" if is_marked else b"false",
+        created_text(event).encode(),
+        _content("data", data, maybe_json=is_marked and _fits_in_line(data)),
+        # `null` in a line means that there is no metadata.
+        _content("metadata", metadata, maybe_json=_fits_in_line(metadata) and metadata != b"null"),
+    )
+
+
+def _head(event: RecordedEvent, stream: str) -> bytes:
+    """Return the members with which every line begins, without braces."""
+    values = (dump(stream), event.number, str(event.id).encode(), dump(event.type))
+    return b'"stream":%s,"number":%d,"id":"%s","type":%s' % values
 
 
 def created_text(event: RecordedEvent) -> str:
     """Return the time when an event was written, in UTC and always with the same length."""
-    return event.created.strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+    return event.created.isoformat(timespec="microseconds").replace("+00:00", "Z")
 
 
 def _fits_in_line(content: bytes) -> bool:
     """Return whether JSON can stand in a line without losing spaces around it or line ends in it, and be parsed."""
-    if len(content) > 2 * _DEEPEST and max(depths(content, b"[]{}"), default=0) > _DEEPEST:
+    may_be_deep = len(content) > 2 * _DEEPEST and content.count(b"[") + content.count(b"{") > _DEEPEST
+    if may_be_deep and max(depths(content, b"[]{}"), default=0) > _DEEPEST:
         return False
-    return content == content.strip() and b"\n" not in content and b"\r" not in content
+    return content.strip().splitlines() == [content]
 
 
 def _content(name: str, content: bytes, *, maybe_json: bool = True) -> bytes:
@@ -101,16 +119,19 @@ def _content(name: str, content: bytes, *, maybe_json: bool = True) -> bytes:
 
 
 def is_json(text: str) -> bool:
-    # Numbers are not converted: Python refuses those with many digits.
+    value = text.strip(" \t\n\r")
     try:
-        json.loads(text, parse_constant=_refuse_constant, parse_int=str, parse_float=str)
+        return _VALIDATOR.raw_decode(value)[1] == len(value)
     except (ValueError, RecursionError):
         return False
-    return True
 
 
 def _refuse_constant(name: str) -> NoReturn:
     raise ValueError(f"{name} is not JSON")
+
+
+# Numbers are not converted: Python refuses those with many digits.
+_VALIDATOR = json.JSONDecoder(parse_constant=_refuse_constant, parse_int=len, parse_float=len)
 
 
 def parked_keys(event: Event, *keys: str) -> dict[str, Any]:
@@ -150,12 +171,12 @@ def parse_event(text: str, default_type: str | None = None) -> ParsedEvent:
 
     JSON data and metadata keep their spelling, to the last digit and space.
     """
-    members, texts = read_object(text)
+    members, texts = _read_exported(text) or read_object(text)
     if members.get("format", FORMAT) != FORMAT:
         raise InvalidArgument(
             f"it has format {members['format']!r}, not {FORMAT}; a later one needs a newer trio-extreme"
         )
-    if members.keys() - _KNOWN - _IGNORED:
+    if not _ACCEPTED.issuperset(members):
         members, texts = _from_http_format(members, texts)
     data, is_json_data = _bytes_of("data", members, texts)
     metadata, _ = _bytes_of("metadata", members, texts)
@@ -185,7 +206,7 @@ def _from_http_format(members: dict[str, Any], texts: dict[str, str]) -> tuple[d
     spellings: dict[str, str] = {}
     for key, value in members.items():
         name = _HTTP_KEYS.get(key.lower(), key) if is_http else key
-        if name not in _KNOWN | _IGNORED:
+        if name not in _ACCEPTED:
             raise InvalidArgument(f"unknown key {key!r}; the known keys are {', '.join(sorted(_KNOWN))}")
         if name in ours:
             raise InvalidArgument(f"it has {key} and another key with the same meaning; use one of them")
@@ -232,14 +253,65 @@ def read_object(text: str) -> tuple[dict[str, Any], dict[str, str]]:
     return members, found
 
 
+_UNESCAPED = r'[^"\\\x00-\x1f]*'
+_BEFORE_DATA = re.compile(
+    rf'\{{"stream":"({_UNESCAPED})","number":(0|[1-9][0-9]{{0,18}}),"id":"({_UNESCAPED})","type":"({_UNESCAPED})",'
+    rf'"is_json":(true|false),"created":"({_UNESCAPED})","(data(?:_text|_base64)?)":'
+)
+_BEFORE_METADATA = re.compile(r',"(metadata(?:_text|_base64)?)":')
+_AFTER_METADATA = re.compile(rf'(?:,"position":"({_UNESCAPED})")?(,"format":{FORMAT})?\}}')
+_CONTENT_DECODER = json.JSONDecoder(parse_constant=_refuse_constant)
+
+
+def _read_exported(text: str) -> tuple[dict[str, Any], dict[str, str]] | None:
+    """Do the work of `read_object` in one pass, if a line has the layout of `export`. Return None for any other text.
+
+    Only the spellings of data and metadata are returned. `read_object` remains the one that explains errors.
+    """
+    head = _BEFORE_DATA.match(text)
+    if head is None:
+        return None
+    try:
+        data, data_end = _CONTENT_DECODER.raw_decode(text, head.end())
+        middle = _BEFORE_METADATA.match(text, data_end)
+        if middle is None:
+            return None
+        metadata, metadata_end = _CONTENT_DECODER.raw_decode(text, middle.end())
+    except (ValueError, RecursionError):
+        return None
+    tail = _AFTER_METADATA.fullmatch(text, metadata_end)
+    if tail is None:
+        return None
+    stream, number, event_id, event_type, marked, created, data_key = head.groups()
+    metadata_key = middle[1]
+    position, states_format = tail.groups()
+    members = {
+        "stream": stream,
+        "number": int(number),
+        "id": event_id,
+        "type": event_type,
+        "is_json": marked == "true",
+        "created": created,
+        data_key: data,
+        metadata_key: metadata,
+    }
+    if position is not None:
+        members["position"] = position
+    if states_format:
+        members["format"] = FORMAT
+    return members, {data_key: text[head.end() : data_end], metadata_key: text[middle.end() : metadata_end]}
+
+
 def _bytes_of(name: str, members: Mapping[str, Any], texts: Mapping[str, str]) -> tuple[bytes, bool]:
     """Return the bytes that `data`, `data_text` or `data_base64` gives, and whether they are JSON."""
-    given = [key for key in (name, f"{name}_text", f"{name}_base64") if key in members]
-    if not given:
+    key = None
+    for candidate in _CONTENT_KEYS[name]:
+        if candidate in members:
+            if key is not None:
+                raise InvalidArgument(f"it has both {key} and {candidate}; use one of them")
+            key = candidate
+    if key is None:
         return b"", False
-    if len(given) > 1:
-        raise InvalidArgument(f"it has both {given[0]} and {given[1]}; use one of them")
-    (key,) = given
     value = members[key]
     if key == name:
         return (b"", False) if key == "metadata" and value is None else (texts[key].encode(), True)

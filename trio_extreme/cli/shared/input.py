@@ -200,7 +200,12 @@ class Input:
             end = len(text) if end < 0 else end
             if isinstance(error, json.JSONDecodeError):
                 wrong_line += line_of(error, start) - 1
-        item = Item(self._line, _LINE_END.sub(" ", text[start:end]), wrong_line, is_cut_off)
+        found = text[start:end]
+        if "\n" not in found:
+            # This is the usual case, and `_LINE_END` takes longer than the parser.
+            self._offset = end
+            return Item(self._line, found, wrong_line, is_cut_off)
+        item = Item(self._line, _LINE_END.sub(" ", found), wrong_line, is_cut_off)
         self._skip_to(end)
         return item
 
