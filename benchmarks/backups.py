@@ -55,7 +55,7 @@ def _empty_node() -> Iterator[str]:
 
 
 def _write_log(path: Path, shape: _Shape, events: int) -> None:
-    random = Random(1)
+    random = Random(1)  # noqa: S311 - every run needs the same log
 
     def new_id() -> str:
         return str(UUID(int=random.getrandbits(128)))

@@ -18,6 +18,7 @@ def outcome(text):
     return content(event), members
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("data", "metadata"), CONTENTS)
 @pytest.mark.parametrize("ending", ["}", ',"position":"C:1/P:1","format":3}'])
 def test_a_line_with_any_one_mistake_is_read_as_in_another_layout(data, metadata, ending):
