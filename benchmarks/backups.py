@@ -64,7 +64,7 @@ def _write_log(path: Path, shape: _Shape, events: int) -> None:
     with path.open("w", encoding="utf-8") as file:
         for index in range(events):
             slot = random.randrange(shape.open_streams)
-            stream, number = slots.pop(slot, None) or (f"order-{new_id()}", 0)
+            stream, number = slots.pop(slot) if slot in slots else (f"order-{new_id()}", 0)
             if number + 1 < shape.length:
                 slots[slot] = (stream, number + 1)
             row = {

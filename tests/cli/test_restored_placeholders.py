@@ -8,7 +8,7 @@ import pytest
 
 from tests.cli.shell import numbered
 from tests.cli.test_listed_steps import url_of
-from trio_extreme import Position, StreamMetadata
+from trio_extreme import END, NewEvent, Position, StreamMetadata
 
 
 class Calendar:
@@ -130,3 +130,18 @@ def test_a_placeholder_with_an_impossible_position_stays_in_its_line(admin, serv
     ]
     assert admin("import --restore", stdin="\n".join(map(json.dumps, lines))).code == 0
     assert log_of(server) == [("orders", 0), (stream, number)]
+
+
+def test_a_restore_that_an_earlier_release_has_finished_is_not_written_again(admin, server, new, export):
+    async def name_the_last_line_as_0_8_0_did(conn):
+        record = await conn.read_event("$copy-progress", END)
+        members = record.json()
+        members["copies"][0]["last"]["stream"] = "session"
+        await conn.append("$copy-progress", NewEvent.json(record.type, members))
+
+    write_session(server, "session")
+    server.append("orders", *numbered(1))
+    backup = export().out
+    assert admin("import --restore --url", new.admin_url, stdin=backup).json() == {"events": 1}
+    new.call(name_the_last_line_as_0_8_0_did)
+    assert admin("import --restore --url", new.admin_url, stdin=backup).json() == {"events": 0}
