@@ -6,13 +6,13 @@ An origin has no frames and no SQL, so it keeps no event alive, and shows none o
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from itertools import takewhile
 from traceback import FrameSummary, StackSummary
 from types import CodeType, FrameType
 from typing import TypeAlias
 
-Origin: TypeAlias = list[tuple[CodeType, int]]
+Origin: TypeAlias = Sequence[tuple[CodeType, int]]
 """The code and the line of each of the program's innermost frames, beginning with the call of `defer`."""
 
 _MAX_FRAMES = 3

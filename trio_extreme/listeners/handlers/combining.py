@@ -87,13 +87,16 @@ class Combination(BaseHandlers):
     async def _call_each(self, calls: list[tuple[Callable[..., Any], Event]], _: Event, /, *more: Any) -> object:
         for callee, event in calls:
             try:
-                if await run_in(copy_context(), partial(self._call_function, callee, event, *more)) is STOP:
+                if await self._call_isolated(callee, event, *more) is STOP:
                     return STOP
             except TypeError:
                 # It may have been registered after the listener checked its handlers.
                 check_parameters(callee, "event", *["db"] * len(more))
                 raise
         return None
+
+    def _call_isolated(self, function: Callable[..., Awaitable[object]], *args: object) -> Awaitable[object]:
+        return run_in(copy_context(), self._call_function, function, *args)
 
     async def _call_function(self, function: Callable[..., Any], *args: object) -> object:
         return await call_handler(function, *args, argument="handler")
