@@ -122,7 +122,7 @@ def _cause_of(event: Event) -> str:
 
 
 async def _find_cause(target: Source, stream: str, number: int) -> Event | None:
-    """Return the event that has caused one of a projection, from the positions in the metadata of that."""
+    """Return the input event that caused this emitted event, using its `$s` or `$c`/`$p` metadata."""
     event = await target.event(stream, number)
     if event is None:
         return None

@@ -16,9 +16,10 @@ from trio_extreme.checkpoints.base import Checkpoints
 from trio_extreme.checkpoints.row_names import row_name
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
 from trio_extreme.errors import CheckpointError
-from trio_extreme.listeners.partitions.layouts import SINGLE, split_layout
+from trio_extreme.listeners.partitions.layouts import FORMAT_PREFIX, SINGLE, split_layout
 
-_START = '["format 3, '
+_START = f'["{FORMAT_PREFIX}'
+"""The beginning of a JSON list of the rows of partitions."""
 
 
 async def load_whole(store: Checkpoints, name: str) -> str | None:
