@@ -3,7 +3,7 @@
 import pytest
 
 from tests.copying.conftest import Clock, Servers
-from tests.copying.helpers import consume, events, scavenge
+from tests.copying.helpers import EAGER, consume, events, scavenge
 from trio_extreme import ALL, END, START, Filter, NewEvent, PersistentSettings, open_connection
 from trio_extreme.embedded import open_node
 
@@ -97,7 +97,8 @@ async def test_a_group_on_the_log_that_was_created_again_gets_its_new_start(grpc
 
 @pytest.mark.parametrize("is_scavenged", [False, True])
 @pytest.mark.parametrize(("kinds", "start"), [("ax", 2), ("xaxx", 3), ("xx", 2)])
-async def test_a_start_that_has_counted_left_out_events_is_corrected(servers, kinds, start, is_scavenged):
+async def test_a_start_that_has_counted_left_out_events_is_corrected(grpc_servers, kinds, start, is_scavenged):
+    servers = grpc_servers
     await servers.old.append("s", events(*kinds))
     await servers.old.create_persistent("s", "g")
     await servers.copy(**WITHOUT_X)
@@ -137,3 +138,12 @@ async def test_a_start_that_the_operator_has_raised_to_a_future_event_stays(serv
     await servers.old.append("s", events(*"bcd"))
     await servers.cut_over(**WITHOUT_X)
     assert await delivered(servers.new) == "d"
+
+
+async def test_a_group_whose_consumers_have_moved_is_not_reported(servers):
+    await servers.old.create_persistent("s", "g", EAGER)
+    await servers.old.append("s", events(*"abc"))
+    await servers.cut_over()
+    assert await delivered(servers.new) == "abc"
+    await servers.cut_over()
+    assert servers.notices == []
