@@ -36,14 +36,18 @@ WORKS = [
     Work("read a stream", "read", 20_000),
     Work("read one event", "read_one", 200, turns=7),
     Work("catch up", "catch_up", 20_000),
-    Work("consume a group", "consume", 3000),
+    Work("consume a group, `in_flight=150`", "consume", 3000),
+    Work("consume a group, default arguments", "consume", 3000, has_defaults=True),
     Work("read 20 events, then append one", "load_and_append", 150),
     Work("appends in turn", "append", 150, turns=7),
     Work("appends, 100 at a time", "append", 1000, tasks=100),
     Work("appends of 100 events", "append", 10_000, batch=100),
     Work("read a stream", "read", 20_000, is_delayed=True),
     Work("catch up", "catch_up", 20_000, is_delayed=True),
-    Work("consume a group", "consume", 3000, is_delayed=True),
+    Work("consume a group, `in_flight=150`", "consume", 3000, is_delayed=True),
+    Work("consume a group, default arguments", "consume", 1500, is_delayed=True, has_defaults=True),
+    Work("`GroupListener`, `in_flight=150`", "listen", 3000, is_delayed=True),
+    Work("`GroupListener`, default arguments", "listen", 1000, is_delayed=True, has_defaults=True),
     Work("read 20 events, then append one", "load_and_append", 10, is_delayed=True),
     Work("read a stream", "read", 5000, is_busy=True),
     Work("read 20 events, then append one", "load_and_append", 10, is_busy=True),
@@ -64,7 +68,7 @@ async def _prepare(url: str, work: Work) -> str:
         elif work.method != "append" and await conn.last_number(stream) is None:
             for _ in range(max(1, work.total // 500)):
                 await conn.append(stream, new_events(500))
-        if work.method == "consume":
+        if work.method in ("consume", "listen"):
             await conn.create_persistent(stream, GROUP, PersistentSettings(start_from=0))
     return stream
 

@@ -9,12 +9,12 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import kurrentdbclient as official
 import trio
 
-from trio_extreme import Connection, NewEvent, aio, blocking, open_connection
+from trio_extreme import Connection, Event, GroupListener, NewEvent, aio, blocking, open_connection
 
 TYPE = "OrderPlaced"
 DATA = json.dumps({"text": "x" * 188}).encode()
@@ -43,6 +43,12 @@ class Work(NamedTuple):
     is_busy: bool = False
     #: Multiplies the rounds. Many short ones suffer less from changes in the machine's speed.
     turns: int = 1
+    #: True if our consumer of a group gets no `in_flight`. The official client always has its default.
+    has_defaults: bool = False
+
+    @property
+    def group_options(self) -> dict[str, Any]:
+        return {} if self.has_defaults else {"in_flight": IN_FLIGHT}
 
     @property
     def appends(self) -> range:
@@ -95,12 +101,22 @@ class _Ours:
                     break
 
     async def consume(self) -> None:
-        async with self.conn.subscribe_persistent(self.stream, GROUP, in_flight=IN_FLIGHT) as events:
+        async with self.conn.subscribe_persistent(self.stream, GROUP, **self.work.group_options) as events:
             async for event in events:
                 assert event.data == DATA
                 await events.ack(event)
                 if event.number == self.work.total - 1:
                     break
+
+    async def listen(self) -> None:
+        async def handle(event: Event) -> None:
+            assert event.data == DATA
+            if event.number == self.work.total - 1:
+                listener.stop()
+
+        assert isinstance(self.conn, Connection)
+        listener = GroupListener(self.conn, self.stream, GROUP, handle, **self.work.group_options)
+        await listener.run()
 
     async def load_and_append(self) -> None:
         for number in range(self.work.total):
@@ -144,7 +160,7 @@ class _OursBlocking:
                     break
 
     def consume(self) -> None:
-        with self.conn.subscribe_persistent(self.stream, GROUP, in_flight=IN_FLIGHT) as events:
+        with self.conn.subscribe_persistent(self.stream, GROUP, **self.work.group_options) as events:
             for event in events:
                 assert event.data == DATA
                 events.ack(event)
@@ -194,6 +210,8 @@ class _Official:
                 if event.stream_position == self.work.total - 1:
                     break
 
+    listen = consume
+
     def load_and_append(self) -> None:
         for number in range(self.work.total):
             stream = f"{self.stream}{number}"
@@ -237,6 +255,8 @@ class _OfficialAsyncio:
                 await events.ack(event)
                 if event.stream_position == self.work.total - 1:
                     break
+
+    listen = consume
 
     async def load_and_append(self) -> None:
         for number in range(self.work.total):

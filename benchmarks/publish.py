@@ -1,6 +1,7 @@
 """`python -m benchmarks.publish`: writes the output of the benchmarks into docs/reference/benchmarks.md.
 
-The page marks the place of each output with two comments, the first of which has the command.
+The page marks the place of each output with two comments, the first of which has the command. If a command has
+several places, it runs once, and each place gets one of its tables.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import shlex
 import subprocess
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
@@ -18,20 +20,26 @@ ROOT = Path(__file__).parents[1]
 PAGE = ROOT / "docs/reference/benchmarks.md"
 _END = "<!-- end of output -->\n"
 _OUTPUT = re.compile(rf"(<!-- output of: python -m ([^\n]+) -->\n).*?{_END}", re.DOTALL)
+_BEFORE_TABLE = re.compile(r"\n\n(?=\|)")
 
 
 def with_outputs(page: str, run: Callable[[str], str | None]) -> str:
     """Return the page with what `run` returns for each of its commands. None keeps the old output."""
 
     def replace(marked: re.Match[str]) -> str:
-        output = run(marked[2])
-        if output is None:
+        if marked[2] not in parts:
             return marked[0]
-        output = output.strip("\n")
+        output = parts[marked[2]].pop(0).strip("\n")
         is_markdown = re.search(r"^\|", output, re.MULTILINE)
         block = output if is_markdown else f"```\n{output}\n```"
         return f"{marked[1]}\n{block}\n\n{_END}"
 
+    places = Counter(marked[2] for marked in _OUTPUT.finditer(page))
+    parts = {
+        command: _BEFORE_TABLE.split(whole, count - 1) if count > 1 else [whole]
+        for command, count in places.items()
+        if (whole := run(command)) is not None
+    }
     return _OUTPUT.sub(replace, page)
 
 

@@ -1,181 +1,164 @@
-"""`python -m benchmarks.read_models`: the processor time of a rebuild with each API, compared with a plain loop.
+"""`python -m benchmarks.read_models`: the processor time of a rebuild, compared with hand-written loops.
 
-Typed `Handlers` send one upsert for each event, with `batch=500`. The plain loop has the events' JSON in memory, parses
-it with pydantic, executes the same upserts, and moves a checkpoint in each transaction of 500 events. The listeners get
-their events from a stub server in another process. The processor time of PostgreSQL does not count on either side.
+The limit has its events in memory, and uses `executemany`. The alternative gets them with kurrentdbclient instead. It
+uses the same server as the listeners, an embedded node in another process, over gRPC. The processor time of that node
+and of PostgreSQL does not count on any side. `rebuilds.py` has the code of all sides.
 """
 
 from __future__ import annotations
 
 import argparse
-import asyncio
-import json
-import sqlite3
-import time
-from collections.abc import Callable
-from contextlib import closing
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import contextmanager
 from functools import partial
+from multiprocessing import get_context
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
-from types import ModuleType
-from typing import Any
-
-import psycopg
-import trio
-from pydantic import TypeAdapter
 
 import trio_extreme
-from benchmarks.connecting import settings
-from benchmarks.peer import EVENT_SIZE, STORED_STREAM, running_peer
+from benchmarks.grpc_works import Times
+from benchmarks.memory import peak_memory
+from benchmarks.peer import running
+from benchmarks.rebuilds import (
+    Rebuild,
+    in_postgres,
+    in_sqlite,
+    run_alternative,
+    run_awaited_statements,
+    run_blocking_statements,
+    run_limit,
+    run_list_handler,
+    run_listener,
+)
 from tests.support.postgres import running_postgres
-from trio_extreme import PostgresCheckpoints, SqliteCheckpoints, aio, blocking
+from trio_extreme import aio, blocking
 
-BATCH = 500
+_Side = Callable[[Rebuild, Times], None]
+
 APIS = {"asyncio": aio, "blocking": blocking, "Trio": trio_extreme}
-METHODS = ("defer", "execute")
 
-_KEYS = 1000
-_SETUP = "CREATE TABLE IF NOT EXISTS counts (key INTEGER PRIMARY KEY, many INTEGER)"
-_COUNT = "INSERT INTO counts VALUES (%s, 1) ON CONFLICT (key) DO UPDATE SET many = counts.many + 1"
-_MOVE = "UPDATE trio_extreme_checkpoints SET checkpoint = %s WHERE name = 'plain' AND checkpoint = %s"
+_EVENTS = {"defer": 20_000, "stages": 20_000, "execute": 5000, "growth": 1_000_000}
+"""The tables, each with its default number of events."""
 
 
-@dataclass
-class PersonCreated:
-    """The data of the stub server's events."""
-
-    number: int
-
-
-@dataclass
-class Database:
-    """An empty database, and the two ways into it."""
-
-    title: str
-    placeholder: str
-    connect: Callable[[], Any]
-    make_store: Callable[[], Any]
-
-    def sql(self, text: str) -> str:
-        return text.replace("%s", self.placeholder)
-
-    def check_and_clear(self, events: int) -> None:
-        with closing(self.connect()) as db:
-            assert db.execute("SELECT sum(many) FROM counts").fetchone() == (events,)
-            db.execute("DELETE FROM counts")
-            db.execute("DELETE FROM trio_extreme_checkpoints")
-            db.commit()
+@contextmanager
+def running_node() -> Iterator[str]:
+    """Run an embedded node in another process, and yield its URL."""
+    with running("benchmarks.grpc_clients", "--serve") as (port, _):
+        yield f"kurrentdb://127.0.0.1:{port}?tls=false"
 
 
-def in_postgres(dsn: str) -> Database:
-    return Database("PostgreSQL", "%s", partial(psycopg.connect, dsn), partial(PostgresCheckpoints, dsn, setup=_SETUP))
+def measure(work: Rebuild, rounds: int, *sides: _Side) -> list[Times]:
+    """Run the sides alternately, check their rows, and return their times. The first side must be a listener."""
+    work.append_events()
+    return _alternate([(side, work) for side in sides], rounds)
 
 
-def in_sqlite(path: Path) -> Database:
-    def connect() -> sqlite3.Connection:
-        db = sqlite3.connect(path)
-        # The store has the same setting.
-        db.execute("PRAGMA synchronous = NORMAL")
-        return db
-
-    return Database("SQLite", "?", connect, partial(SqliteCheckpoints, path, setup=_SETUP))
-
-
-def _make_listener(api: ModuleType, conn: Any, database: Database, method: str) -> Any:
-    def call(event: Any, db: Any) -> None:
-        getattr(db, method)(count, [event.body.number % _KEYS])
-
-    async def defer(event: Any, db: Any) -> None:
-        db.defer(count, [event.body.number % _KEYS])
-
-    async def execute(event: Any, db: Any) -> None:
-        await db.execute(count, [event.body.number % _KEYS])
-
-    count = database.sql(_COUNT)
-    handlers = api.Handlers()
-    if api is blocking:
-        handlers.on(PersonCreated)(call)
-    else:
-        handlers.on(PersonCreated)(defer if method == "defer" else execute)
-    return api.Listener(conn, STORED_STREAM, handlers, checkpoints=database.make_store(), batch=BATCH, paused=True)
-
-
-async def _time_async_listener(api: ModuleType, port: int, database: Database, method: str, events: int) -> float:
-    async with api.open_connection(settings(port)) as conn:
-        listener = _make_listener(api, conn, database, method)
-        async with api.run_listeners(listener):
-            began = time.process_time()
-            listener.resume()
-            await listener.reached(events - 1)
-            return time.process_time() - began
-
-
-def _time_listener(api: ModuleType, port: int, database: Database, method: str, events: int) -> float:
-    if api is aio:
-        return asyncio.run(_time_async_listener(api, port, database, method, events))
-    if api is trio_extreme:
-        return trio.run(_time_async_listener, api, port, database, method, events)
-    with blocking.open_connection(settings(port)) as conn:
-        listener = _make_listener(api, conn, database, method)
-        with blocking.run_listeners(listener):
-            began = time.process_time()
-            listener.resume()
-            listener.reached(events - 1)
-            return time.process_time() - began
-
-
-def _time_plain_loop(database: Database, events: int) -> float:
-    stored = [json.dumps({"number": number}).encode().ljust(EVENT_SIZE) for number in range(events)]
-    parse = TypeAdapter(PersonCreated).validate_json
-    count = database.sql(_COUNT)
-    with closing(database.connect()) as db:
-        cursor = db.cursor()
-        cursor.execute("INSERT INTO trio_extreme_checkpoints VALUES ('plain', '0')")
-        db.commit()
-        began = time.process_time()
-        for start in range(0, events, BATCH):
-            cursor.execute(database.sql(_MOVE), [str(start + BATCH), str(start)])
-            for data in stored[start : start + BATCH]:
-                cursor.execute(count, [parse(data).number % _KEYS])
-            db.commit()
-        return time.process_time() - began
-
-
-def measure(database: Database, events: int, rounds: int) -> dict[tuple[str, str], list[tuple[float, float]]]:
-    """Return, for each API and method, the seconds per event of the listener and of the plain loop in each round."""
-    results: dict[tuple[str, str], list[tuple[float, float]]] = {(api, each): [] for api in APIS for each in METHODS}
-    with running_peer(events, EVENT_SIZE) as port:
-        for _ in range(rounds):
-            for (api, method), pairs in results.items():
-                ours = _time_listener(APIS[api], port, database, method, events)
-                database.check_and_clear(events)
-                plain = _time_plain_loop(database, events)
-                database.check_and_clear(events)
-                pairs.append((ours / events, plain / events))
+def _alternate(runs: list[tuple[_Side, Rebuild]], rounds: int) -> list[Times]:
+    results = [Times() for _ in runs]
+    for _ in range(rounds):
+        for (side, work), times in zip(runs, results, strict=True):
+            side(work, times)
+            work.check_and_clear()
     return results
 
 
-def _cells(pairs: list[tuple[float, float]]) -> str:
-    ratios = [ours / plain for ours, plain in pairs]
-    micros = 1e6 * median(ours for ours, _ in pairs)
-    return f"{micros:.0f} | {median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+def ratios_of(ours: Times, baseline: Times) -> list[float]:
+    return [own / other for own, other in zip(ours.processor, baseline.processor, strict=True)]
+
+
+def _row(*cells: str) -> None:
+    print("|", " | ".join(cells), "|", flush=True)
+
+
+def _cells(work: Rebuild, ours: Times, *baselines: Times) -> Iterator[str]:
+    for times in ours, *baselines:
+        yield f"{1e6 * median(times.processor) / work.events:.1f}"
+    for baseline in baselines:
+        ratios = ratios_of(ours, baseline)
+        yield f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+
+
+def _compare_defer(postgres: Rebuild, sqlite: Rebuild, rounds: int) -> None:
+    times = "listener, µs", "limit, µs", "alternative, µs"
+    _row("database", "API", "for each event", *times, "times the limit", "times the alternative")
+    print("|---" * 3 + "|--:" * 5 + "|")
+    for work, api, title in [
+        *[(postgres, api, "one statement") for api in APIS],
+        (postgres._replace(tables=2), "asyncio", "two different statements"),
+        (postgres._replace(tables=5, is_combined=True), "asyncio", "`Handlers.all` of five models"),
+        *[(sqlite, api, "one statement") for api in APIS],
+    ]:
+        results = measure(work, rounds, partial(run_listener, APIS[api], "defer"), run_limit, run_alternative)
+        _row(work.database.title, api, title, *_cells(work, *results))
+
+
+def _compare_execute(postgres: Rebuild, sqlite: Rebuild, rounds: int) -> None:
+    times = "listener, µs", "loop, µs", "limit, µs"
+    _row("database", "API", "the loop's statements", *times, "times the loop", "times the limit")
+    print("|---" * 3 + "|--:" * 5 + "|")
+    for work in postgres, sqlite:
+        for name, api in APIS.items():
+            is_awaited = work is postgres and api is not blocking
+            loop = run_awaited_statements if is_awaited else run_blocking_statements
+            results = measure(work, rounds, partial(run_listener, api, "execute"), loop, run_limit)
+            _row(work.database.title, name, "awaited" if is_awaited else "blocking", *_cells(work, *results))
+
+
+def _compare_stages(work: Rebuild, rounds: int) -> None:
+    _row("handler", "listener, µs", "limit, µs", "times the limit")
+    print("|---" + "|--:" * 3 + "|")
+    run_typed = partial(run_listener, aio, "defer")
+    without_tables = work._replace(tables=0)
+    stages: dict[str, tuple[_Side, Rebuild]] = {
+        "a function for lists that does nothing": (run_list_handler, without_tables),
+        "typed `Handlers` that do nothing": (run_typed, without_tables),
+        "typed `Handlers` with `defer`": (run_typed, work),
+        "a function for lists with the limit's code": (run_list_handler, work),
+    }
+    work.append_events()
+    *listeners, limit = _alternate([*stages.values(), (run_limit, work)], rounds)
+    for title, times in zip(stages, listeners, strict=True):
+        _row(title, *_cells(work, times, limit))
+
+
+def _build_once(work: Rebuild) -> tuple[Times, int]:
+    (times,) = measure(work, 1, partial(run_listener, aio, "defer"))
+    return times, peak_memory()
+
+
+def _show_growth(largest: Rebuild) -> None:
+    _row("events", "seconds", "processor seconds", "processor time per event, µs", "peak memory, MiB")
+    print("|--:" * 5 + "|")
+    for work in largest._replace(events=largest.events // 10), largest:
+        work.append_events()
+        # A new process has its own peak of memory.
+        with ProcessPoolExecutor(1, get_context("spawn")) as process:
+            times, peak = process.submit(_build_once, work).result()
+        figures = times.clock[0], times.processor[0], 1e6 * times.processor[0] / work.events, peak / 2**20
+        _row(f"{work.events:,}", *[f"{figure:.1f}" for figure in figures])
 
 
 def _main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.read_models", description=__doc__)
+    parser.add_argument("table", nargs="?", choices=_EVENTS, default="defer")
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--events", type=int, default=5000)
+    parser.add_argument("--events", type=int)
     arguments = parser.parse_args()
-    print("| database | API | `defer`, µs per event | times the plain loop | `execute`, µs | times the plain loop |")
-    print("|---|---|--:|--:|--:|--:|")
-    with running_postgres() as server, TemporaryDirectory() as folder:
-        for database in in_postgres(server.dsn), in_sqlite(Path(folder, "counts.db")):
-            results = measure(database, arguments.events, arguments.rounds)
-            for api in APIS:
-                cells = " | ".join(_cells(results[api, method]) for method in METHODS)
-                print(f"| {database.title} | {api} | {cells} |", flush=True)
+    events = arguments.events or _EVENTS[arguments.table]
+    with running_node() as url, running_postgres() as server, TemporaryDirectory() as folder:
+        postgres = Rebuild(url, in_postgres(server.dsn), events)
+        sqlite = Rebuild(url, in_sqlite(Path(folder, "counts.db")), events)
+        if arguments.table == "defer":
+            _compare_defer(postgres, sqlite, arguments.rounds)
+        elif arguments.table == "stages":
+            _compare_stages(postgres, arguments.rounds)
+        elif arguments.table == "execute":
+            _compare_execute(postgres, sqlite, arguments.rounds)
+        else:
+            _show_growth(postgres)
 
 
 if __name__ == "__main__":

@@ -1,21 +1,57 @@
+import subprocess
+import sys
+from functools import partial
 from statistics import median
 
 import pytest
 
-from benchmarks.read_models import APIS, in_postgres, in_sqlite, measure
+from benchmarks.publish import ROOT
+from benchmarks.read_models import APIS, measure, ratios_of, running_node
+from benchmarks.rebuilds import (
+    Rebuild,
+    in_postgres,
+    in_sqlite,
+    run_alternative,
+    run_blocking_statements,
+    run_limit,
+    run_listener,
+)
 from tests.support.postgres import dsn, postgres  # noqa: F401 - fixtures
+from trio_extreme import aio
+
+
+@pytest.fixture(scope="module")
+def url():
+    with running_node() as url:
+        yield url
 
 
 @pytest.mark.slow
-def test_the_benchmark_runs(tmp_path):
-    results = measure(in_sqlite(tmp_path / "counts.db"), 100, 1)
-    assert [len(pairs) for pairs in results.values()] == [1] * 6
+def test_the_benchmark_runs(url, tmp_path):
+    work = Rebuild(url, in_sqlite(tmp_path / "counts.db"), 100, tables=2, is_combined=True)
+    listeners = [partial(run_listener, api, method) for api in APIS.values() for method in ("defer", "execute")]
+    results = measure(work, 1, *listeners, run_limit, run_alternative, run_blocking_statements)
+    assert [len(times.processor) for times in results] == [1] * 9
 
 
 @pytest.mark.postgres
 @pytest.mark.long
-def test_a_rebuild_costs_about_as_much_as_a_plain_loop(dsn):  # noqa: F811 - a fixture
-    results = measure(in_postgres(dsn), 5000, 3)
-    ratios = {way: median(ours / plain for ours, plain in pairs) for way, pairs in results.items()}
-    assert max(ratios[api, "defer"] for api in APIS) <= 1.2
-    assert ratios["asyncio", "execute"] <= 6
+@pytest.mark.parametrize(("table", "rows"), [("defer", 8), ("stages", 4), ("execute", 6), ("growth", 2)])
+def test_each_table_is_printed(table, rows):
+    command = [sys.executable, "-m", "benchmarks.read_models", table, "--events=100", "--rounds=1"]
+    assert len(subprocess.check_output(command, cwd=ROOT).splitlines()) == 2 + rows
+
+
+@pytest.mark.postgres
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("api", "method", "baseline", "most"),
+    [
+        *[(api, "defer", run_blocking_statements, 1.2) for api in APIS.values()],
+        (aio, "execute", run_blocking_statements, 6),
+        (aio, "defer", run_alternative, 0.5),
+    ],
+)
+def test_a_rebuild_keeps_its_cost(url, dsn, *, api, method, baseline, most):  # noqa: F811 - a fixture
+    results = measure(Rebuild(url, in_postgres(dsn), 10_000), 3, partial(run_listener, api, method), baseline)
+    assert median(ratios_of(*results)) <= most

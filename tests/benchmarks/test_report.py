@@ -67,6 +67,14 @@ def test_the_output_of_each_command_replaces_the_old_figures():
     assert publish.with_outputs(new, {}.get) == new
 
 
+def test_the_tables_of_one_run_go_to_their_own_places():
+    def page(*outputs):
+        return "Text.\n".join(f"<!-- output of: python -m one -->\n{each}<!-- end of output -->\n" for each in outputs)
+
+    outputs = {"one": "| a |\n| 1 |\n\nA note.\n\n| b |\n"}
+    assert publish.with_outputs(page("", ""), outputs.pop) == page("\n| a |\n| 1 |\n\nA note.\n\n", "\n| b |\n\n")
+
+
 def test_a_failed_measurement_is_shown():
     failed = {"work": "live", "size": 256, "side": "node", "count": 1, "failed": ["closed"]}
     assert "| not measured | failed |" in report.table(report.figures({}, [failed, run("pages", "bare", 1.0)]))
