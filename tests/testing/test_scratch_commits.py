@@ -1,17 +1,18 @@
 """A test in `open_scratch_db` ends its transaction. Nothing before or after that may change a real table."""
 
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import psycopg
 import pytest
 
+from tests.checkpoints.test_postgres_pools import REFUSAL, sessions
 from tests.faces.using import in_face
-from tests.support.postgres import dsn, postgres, query
+from tests.support.postgres import dsn, pgbouncer, postgres, query
 from tests.testing.test_scratch_db import CATALOG, COPIES, SETUP, clerk, face, scratch
 from trio_extreme import CheckpointError, InvalidArgument, PostgresCheckpoints
 from trio_extreme.testing.blocking import open_scratch_db
 
-__all__ = ["clerk", "dsn", "face", "postgres"]
+__all__ = ["clerk", "dsn", "face", "pgbouncer", "postgres"]
 
 pytestmark = pytest.mark.postgres
 
@@ -127,3 +128,14 @@ def test_a_read_only_login_stays_read_only(dsn):
     store = PostgresCheckpoints(psycopg.conninfo.make_conninfo(dsn, options="-c default_transaction_read_only=on"))
     with pytest.raises(CheckpointError, match="read-only"), open_scratch_db(store):
         pass
+
+
+@pytest.mark.parametrize("mode", ["session", "transaction"])
+@pytest.mark.parametrize("size", [1, 3])
+def test_no_setting_stays_in_the_sessions_of_a_pool(pgbouncer, mode, size):
+    pooled = pgbouncer(mode, default_pool_size=size)
+    outcome = nullcontext() if mode == "session" else pytest.raises(CheckpointError, match=REFUSAL)
+    with outcome, open_scratch_db(PostgresCheckpoints(pooled, setup=SETUP)) as db:
+        assert db.fetchall(COPIES) == []
+    with sessions(pooled, size) as left:
+        assert left == []
