@@ -120,7 +120,11 @@ def test_a_version_that_the_role_may_not_read_is_not_taken_for_idle(doctor, repl
     request.addfinalizer(lambda: query(dsn, "DROP OWNED BY watcher; DROP ROLE watcher"))
     as_watcher = dsn.replace("tester", "watcher")
     with replica("reports_v1"):
-        for grant in ["USAGE ON SCHEMA reports_v1", "SELECT ON ALL TABLES IN SCHEMA reports_v1"]:
+        for grant in [
+            "USAGE ON SCHEMA reports_v1",
+            "SELECT ON reports_v1.trio_extreme_checkpoints",
+            "SELECT ON ALL TABLES IN SCHEMA reports_v1",
+        ]:
             result = doctor(dsn=as_watcher)
             (warning,) = warnings_of(result)
             assert warning.startswith("in schema 'reports_v1', it is unknown")
