@@ -1,5 +1,6 @@
 """Dead letters after the rollback of a release, and after the restore of a database."""
 
+import asyncio
 import logging
 from dataclasses import dataclass
 
@@ -8,7 +9,7 @@ import trio
 
 from tests.support.listening import running
 from tests.support.two_replicas import postgres_service, service
-from trio_extreme import EventTypes, Handlers, NewEvent
+from trio_extreme import DeadLetter, EventTypes, Handlers, NewEvent, SqliteCheckpoints, aio
 from trio_extreme.telemetry import instrument
 
 __all__ = ["postgres_service", "service"]
@@ -80,6 +81,21 @@ async def test_each_type_without_a_function_gets_one_warning(service, caplog, ha
 
 async def test_traced_handlers_get_the_warning(service, caplog):
     assert await warned_types(service, caplog, fail, instrument(service.conn).traced(handling("Paid"))) == ["Refunded"]
+
+
+@pytest.mark.slow
+def test_a_listener_under_asyncio_gets_the_warning(event_store_server, path, caplog):
+    async def main():
+        async with aio.open_connection(event_store_server.connection_string) as conn:
+            await conn.append("account-1", NewEvent("Refunded"))
+            for handler in (fail, Handlers.all(handling("Paid"), Handlers())):
+                store = SqliteCheckpoints(path)
+                listener = aio.Listener(conn, "account-1", handler, checkpoints=store, on_error=DeadLetter())
+                async with aio.run_listeners(listener) as listeners:
+                    await listeners.settle()
+
+    asyncio.run(main())
+    assert caplog.text.count("has no function for the type 'Refunded'") == 1
 
 
 async def test_declaring_an_unknown_type_is_no_rollback(service, caplog):

@@ -13,7 +13,17 @@ from tests.support.database_clock import jumping_between_statements
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
 from tests.support.postgres import query
-from trio_extreme import ALL, CheckpointError, Filter, NewEvent, PostgresCheckpoints, StreamMetadata, open_connection
+from trio_extreme import (
+    ALL,
+    CheckpointError,
+    Connection,
+    Filter,
+    MemoryCheckpoints,
+    NewEvent,
+    PostgresCheckpoints,
+    StreamMetadata,
+    open_connection,
+)
 from trio_extreme.embedded import open_cluster, open_node
 
 SECOND = timedelta(seconds=1)
@@ -122,6 +132,25 @@ async def test_a_patch_waits_for_a_follower_that_has_only_seen_the_deletion(auto
         nursery.start_soon(balancer.lag, 0)
         await listener.patch(seen)
     assert seen.checkpoints == [2, 3]
+
+
+@always_both_protocols
+async def test_reached_does_not_search_a_follower_up_to_the_end_of_the_leader(autojump_clock, version, monkeypatch):
+    async def head_and_switch(*arguments, **options):
+        monkeypatch.undo()
+        head = await Connection.head(*arguments, **options)
+        balancer.switch()
+        return head
+
+    options = {"checkpoints": MemoryCheckpoints(), "filter": Filter.by_stream("people")}
+    async with behind_load_balancer(version) as (conn, balancer):
+        async with running(listener := listen(conn, Seen(), ALL, **options)):
+            await listener.reached(await conn.append("people", new_events(1)))
+        await balancer.lag(500)
+        written = await conn.append("people", new_events(1))
+        monkeypatch.setattr(Connection, "head", head_and_switch)
+        with pytest.raises(trio.TooSlowError), trio.fail_after(3):
+            await listen(conn, Seen(), ALL, **options).reached(written)
 
 
 @both_kinds

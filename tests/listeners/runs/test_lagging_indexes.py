@@ -25,7 +25,7 @@ def lag(conn, monkeypatch):
 
 
 async def write_megabytes(conn):
-    for _ in range(3):
+    for _ in range(4):
         written = await conn.append("other-1", NewEvent("Large", b"x" * 500_000))
     return written
 
