@@ -9,7 +9,8 @@ import pytest
 from tests.aggregates.accounts import Account, accounts_on
 from tests.support.changing_stream import NAME, run_seeds
 from tests.support.turns import move_on_after_turns
-from trio_extreme import HistoryIncomplete, Snapshots, StreamDeleted
+from trio_extreme import HistoryIncomplete, NewEvent, Snapshots, StreamDeleted
+from trio_extreme.client.probing import ask_last_number
 
 SEEDS = [
     pytest.param(range(10), id="few"),
@@ -26,7 +27,10 @@ OPTIONS = {
     "cached remaining": {"whole_history": False, "cache_size": 1000},
 }
 
-pytestmark = [pytest.mark.parametrize("version", ["23.10", "26.1"]), pytest.mark.parametrize("seeds", SEEDS)]
+
+@pytest.fixture(params=["23.10", "26.1"])
+def version(request):
+    return request.param
 
 
 def assert_state(stream, changes, end, *, is_whole):
@@ -79,6 +83,7 @@ async def check_current_state(conn, stream, *, options, has_checks):
 
 
 @pytest.mark.parametrize("options", OPTIONS.values(), ids=OPTIONS)
+@pytest.mark.parametrize("seeds", SEEDS)
 def test_the_current_state(version, seeds, options):
     assert any(run_seeds(seeds, version, partial(check_current_state, options=options, has_checks=version == "26.1")))
 
@@ -105,5 +110,23 @@ async def check_earlier_state(conn, stream, *, is_whole):
 
 
 @pytest.mark.parametrize("is_whole", [True, False], ids=["whole", "remaining"])
+@pytest.mark.parametrize("seeds", SEEDS)
 def test_an_earlier_state(version, seeds, is_whole):
     assert any(run_seeds(seeds, version, partial(check_earlier_state, is_whole=is_whole)))
+
+
+@pytest.mark.parametrize("version", ["26.1"])
+async def test_a_deleted_stream_that_is_recreated_and_emptied_while_its_end_is_looked_up(conn, monkeypatch):
+    """Too many changes must fall at the right moments for the seeds to find this."""
+
+    async def ask_between_changes(conn, stream):
+        await conn.append(stream, NewEvent("Noted"))
+        last = await ask_last_number(conn, stream)
+        await conn.append(stream, NewEvent("Noted"))
+        await conn.update_metadata(stream, truncate_before=3)
+        return last
+
+    await conn.append(NAME, NewEvent("Noted"))
+    await conn.delete_stream(NAME, expected=0)
+    monkeypatch.setattr("trio_extreme.aggregates.loading.ask_last_number", ask_between_changes)
+    assert await accounts_on(conn, whole_history=False).load(NAME) == (Account(), 2)

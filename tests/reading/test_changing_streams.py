@@ -11,7 +11,11 @@ from trio_extreme import StreamDeleted, StreamNotFound
 
 pytestmark = pytest.mark.parametrize("version", ["23.10", "26.1"])
 
-SEEDS = [range(25), pytest.param(range(25, 1000), marks=pytest.mark.long)]
+SEEDS = [
+    pytest.param(range(15), id="few"),
+    pytest.param(range(15, 80), id="more", marks=pytest.mark.slow),
+    pytest.param(range(80, 500), id="many", marks=pytest.mark.long),
+]
 
 
 async def read_numbers(reader, cancellations):
@@ -27,7 +31,7 @@ async def read_numbers(reader, cancellations):
 async def check_read(conn, stream, *, backwards):
     random = stream.random
     for _ in range(2):
-        await stream.fill(random.choice([6, 32, 100]))
+        await stream.fill(random.choice([6, 32, 160, 240]))
     reader = conn.read_stream(NAME, backwards=backwards)
     async with stream.changing():
         try:
@@ -48,7 +52,7 @@ async def check_read(conn, stream, *, backwards):
     return True
 
 
-@pytest.mark.parametrize("seeds", SEEDS, ids=["few", "many"])
+@pytest.mark.parametrize("seeds", SEEDS)
 @pytest.mark.parametrize("backwards", [False, True], ids=["forwards", "backwards"])
 def test_last_number_counts_no_visible_event_that_was_not_yielded(version, backwards, seeds):
     completed = run_seeds(seeds, version, partial(check_read, backwards=backwards))

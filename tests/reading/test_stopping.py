@@ -5,11 +5,10 @@ from contextlib import suppress
 import pytest
 import trio
 
+from tests.grpc.test_transport import open_calls
 from tests.support.helpers import new_events
 from tests.support.turns import pass_turns
-from trio_extreme import Filter, GroupListener, SubscriptionDropped
-
-pytestmark = pytest.mark.parametrize("version", ["23.10", "26.1"])
+from trio_extreme import Filter, GroupListener, NewEvent, SubscriptionDropped
 
 TURNS = range(40)
 KINDS = {
@@ -19,6 +18,11 @@ KINDS = {
     "live": lambda conn, name: conn.subscribe_live(name),
     "group": lambda conn, name: conn.subscribe_persistent(name, "group", auto_ack=True),
 }
+
+
+@pytest.fixture(params=["23.10", "26.1"])
+def version(request):
+    return request.param
 
 
 @pytest.mark.parametrize("kind", ["stream", *(pytest.param(kind, marks=pytest.mark.slow) for kind in [*KINDS][1:])])
@@ -66,6 +70,21 @@ async def test_a_read_stays_complete_if_another_task_leaves_its_block(conn, back
             async with trio.open_nursery() as nursery, reader:
                 nursery.start_soon(consume, reader)
                 await pass_turns(turns)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("version", ["26.1"])
+async def test_such_a_read_leaves_no_call_open(conn):
+    for _ in range(12):
+        await conn.append("scans", [NewEvent("Scanned", bytes(90_000)) for _ in range(10)])
+    before = await open_calls(conn)
+    for turns in range(0, 30, 3):
+        reader = conn.read_stream("scans")
+        # The inner block is left during the wait. The outer one releases whatever the reader still knows of.
+        async with reader, trio.open_nursery() as nursery, reader:
+            nursery.start_soon(reader.__anext__)
+            await pass_turns(turns)
+        assert await open_calls(conn) <= before
 
 
 @pytest.mark.parametrize("stream", ["orders", "$ce-orders"])
