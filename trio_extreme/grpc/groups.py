@@ -25,7 +25,8 @@ def check_update(update: UpdateGroup) -> tuple[int, bytes]:
     if update.settings.named_consumer_strategy is ConsumerStrategy.PINNED_BY_CORRELATION:
         raise InvalidArgument(
             "settings: over gRPC, servers cannot update a group with named_consumer_strategy=PINNED_BY_CORRELATION; "
-            "delete the group and create it again"
+            'delete the group and create it again, as "Recreate a persistent subscription" in '
+            "docs/reference/listener-details.md describes"
         )
     return 0, b""
 

@@ -429,7 +429,7 @@ class CatchUpSubscription(SingleSubscription[E]):
                 raise error
             logger.warning(
                 "%s: was the store reset or restored? New events up to that checkpoint will be skipped. To get them, "
-                "start without the checkpoint; to stop instead, pass on_ahead='raise'",
+                "empty any read model and start without the checkpoint; to stop instead, pass on_ahead='raise'",
                 error,
             )
             self._queue.append(AheadOfServer(*ahead))
