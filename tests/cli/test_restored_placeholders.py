@@ -88,6 +88,8 @@ def test_the_log_keeps_its_order(admin, server, new, export, *, grpc, has_many_p
 def test_a_caught_up_listener_gets_placeholders_only_for_the_very_end(
     admin, server, new, export, *, tmp_path, ends_with_expired
 ):
+    # A backup has two placeholders for a stream that got its limit between its events.
+    server.append("session-0", *numbered(1))
     for index in range(5):
         write_session(server, f"session-{index}", 3)
     server.append("orders", *numbered(1))
