@@ -73,7 +73,7 @@ async def test_listeners_share_the_limit_and_idle_connections_are_closed(conn, d
         return True
 
     # On a busy machine, a listener would otherwise count as starving, and open a connection above the limit.
-    monkeypatch.setattr(pool, "_PATIENCE", 1000)
+    monkeypatch.setattr(pool, "_CONNECTION_WAIT", 1000)
     monkeypatch.setattr(pool, "_LONGEST_IDLE", 0.5)
     store, totals = PostgresCheckpoints(dsn, setup=TABLE, pool_size=3, timeout=20), []
     models = [Model(conn, store, f"model-{number}", hangs=note_open) for number in range(10)]

@@ -184,7 +184,7 @@ def test_the_wait_for_a_node_that_does_not_come_back_ends(slowly, monkeypatch, f
         await until_it_works(scene.leader)
         getattr(scene.leader.faults, fault)()
 
-    monkeypatch.setattr("trio_extreme.cli.scavenge.PATIENCE", 30)
+    monkeypatch.setattr("trio_extreme.cli.scavenge.NODE_TIMEOUT", 30)
     Scene("23.10", 1, during=during).scavenge(options="max_attempts=3").assert_fails(1, text)
 
 

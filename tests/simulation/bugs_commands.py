@@ -109,7 +109,7 @@ def hang_not_logged():
 @contextmanager
 def warns_too_early():
     """A function that takes half a minute is logged."""
-    with patch.object(reminders, "PATIENCE", 30), patch.object(stalls, "PATIENCE", 30):
+    with patch.object(reminders, "FIRST_REMINDER", 30), patch.object(stalls, "FIRST_REMINDER", 30):
         yield
 
 

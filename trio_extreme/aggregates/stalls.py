@@ -12,7 +12,7 @@ import trio
 
 from trio_extreme.aggregates.turns import Queues, Step, Turn
 from trio_extreme.client.connection import Connection
-from trio_extreme.net.reminders import PATIENCE
+from trio_extreme.net.reminders import FIRST_REMINDER
 from trio_extreme.net.runs import check_run
 
 logger = logging.getLogger("trio_extreme.commands")
@@ -39,7 +39,7 @@ class StallWatch:
 
     async def _watch(self) -> None:
         try:
-            await trio.sleep(PATIENCE)
+            await trio.sleep(FIRST_REMINDER)
             while self._queues:  # noqa: ASYNC110 - an event would cost each command a wake-up
                 await trio.sleep(max(self._report(), _SHORTEST_SLEEP))
         finally:
@@ -47,7 +47,7 @@ class StallWatch:
 
     def _report(self) -> float:
         """Log the warnings that are due, and return the seconds until the next one can be."""
-        seconds = PATIENCE
+        seconds = FIRST_REMINDER
         for queue in self._queues.values():
             if (turn := queue.current) is not None:
                 if turn.reminder.take():

@@ -215,4 +215,5 @@ def _leave(turn: Turn, streams: Mapping[str, Queues]) -> None:
     for stream, queue in turn.queues.items():
         queue.pass_on(was_released=turn.started.is_set())
         if queue.current is None and not queue.waiting:
-            del streams[stream][stream]
+            queues_by_stream = streams[stream]
+            del queues_by_stream[stream]

@@ -10,7 +10,7 @@ import click
 import trio
 
 from trio_extreme.cli.moving.scavenge_status import Pages
-from trio_extreme.cli.moving.scavenging import PATIENCE, scavenge_node
+from trio_extreme.cli.moving.scavenging import NODE_TIMEOUT, scavenge_node
 from trio_extreme.cli.shared.closed_pipe import ClosedPipe
 from trio_extreme.cli.shared.errors import NO_CONNECTION, NOT_ALLOWED, CommandFailed
 from trio_extreme.cli.shared.explaining import explain
@@ -104,7 +104,7 @@ async def _visit(node: Target, head: Position | None, *, is_alone: bool) -> bool
     """Scavenge a node once its log has reached `head`, and return whether it has scavenge points."""
     settings = node.settings
     attempts = _ATTEMPTS if settings.max_attempts is None else settings.max_attempts
-    patience = max(PATIENCE, attempts * settings.max_reconnect_delay)
+    patience = max(NODE_TIMEOUT, attempts * settings.max_reconnect_delay)
     # In another mode, the connection could leave this node for the leader.
     settings = settings.replace(mode="any", operation_timeout=_NO_TIMEOUT, max_attempts=attempts)
     async with connect(replace(node, settings=settings), shows_log=True) as conn:
@@ -131,11 +131,11 @@ async def _find_head(cluster: Target, members: list[Member]) -> Position | None:
 
 async def _wait_for_head(conn: Connection, node: str, head: Position) -> None:
     """Wait until a follower has all deletes. Without scavenge points, it would scavenge what it has so far."""
-    with trio.move_on_after(PATIENCE), waiting_for(f"{node} to catch up with its leader"):
+    with trio.move_on_after(NODE_TIMEOUT), waiting_for(f"{node} to catch up with its leader"):
         while await retry(conn.head) < head:  # noqa: ASYNC110 - nodes do not announce that
             await trio.sleep(_POLL)
         return
-    raise CommandFailed(f"it has not caught up with its leader within {PATIENCE:g} s")
+    raise CommandFailed(f"it has not caught up with its leader within {NODE_TIMEOUT:g} s")
 
 
 async def _find_members(settings: Settings) -> list[Member]:

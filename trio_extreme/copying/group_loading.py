@@ -27,9 +27,10 @@ from trio_extreme.net.waits import waiting_for
 
 RestoreParked: TypeAlias = Callable[[], Awaitable[None]] | None
 
-_PATIENCE = 5.0
-_POLL = 0.05
+_DELETION_TIMEOUT = 5.0
 """Seconds that a server gets to delete the streams of a group."""
+
+_POLL = 0.05
 
 
 class GroupLoader:
@@ -89,7 +90,7 @@ class GroupLoader:
             await retry(self._conn.delete_persistent, group.stream, group.name)
         # A server may answer before it has deleted them, and would then delete what is restored.
         awaited = f"the target to delete the streams of {group}"
-        with trio.move_on_after(_PATIENCE), waiting_for(awaited):  # noqa: ASYNC912 - there are two streams
+        with trio.move_on_after(_DELETION_TIMEOUT), waiting_for(awaited):  # noqa: ASYNC912 - there are two streams
             for stream in map(group.own_stream, ("checkpoint", "parked")):
                 while await self._target.last_number(stream) is not None:  # noqa: ASYNC110 - nothing announces it
                     await trio.sleep(_POLL)

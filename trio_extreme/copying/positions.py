@@ -37,9 +37,10 @@ _WINDOW = 1000
 _UNORDERED_WINDOW = 40_000
 """Events on each side of a checkpoint that are looked for. Without order, an event stays in its part of the log."""
 
-_PATIENCE = 3.0
-_POLL = 0.25
+_IDLE_PROJECTION_TIMEOUT = 3.0
 """Seconds for which a projected stream may stand still before its projection is taken to be done, or off."""
+
+_POLL = 0.25
 
 _COPIED = Selection()
 
@@ -186,7 +187,7 @@ class Positions:
             found = await find()
             if found is not None and self.pair.is_ordered:
                 return found
-            deadline = trio.current_time() + (_PATIENCE if found is None else 4 * _POLL)
+            deadline = trio.current_time() + (_IDLE_PROJECTION_TIMEOUT if found is None else 4 * _POLL)
             with waiting_for(f"the projection that writes stream {stream!r} on the target"):
                 while await target.last_number(stream) == last:
                     if trio.current_time() < deadline:

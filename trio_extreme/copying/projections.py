@@ -28,7 +28,7 @@ DEFINITIONS = "$projections-"
 REGISTRY = f"{DEFINITIONS}$all"
 """The stream with an event for each projection that was created or deleted."""
 
-PATIENCE = 30.0
+CATCH_UP_TIMEOUT = 30.0
 """Seconds that the projections of a server get to catch up."""
 
 _CREATED = "$ProjectionCreated"
@@ -154,14 +154,14 @@ def _parse(name: str, stored: dict[str, Any], id: str | None, created: datetime,
 async def wait_for_projections(server: Server) -> dict[str, ProjectionDetails]:
     """Return the projections of a server by their names, once all have caught up: each may be the input of another.
 
-    Raises `OperationTimedOut` after `PATIENCE`, and the errors of `Admin`.
+    Raises `OperationTimedOut` after `CATCH_UP_TIMEOUT`, and the errors of `Admin`.
     """
     unmoving = set()
     with suppress(AccessDenied):
         # Engine 2 never reports any progress.
         unmoving = {one.name for one in await read_projections(server) if one.is_engine_2}
     earlier = None
-    with trio.move_on_after(PATIENCE), waiting_for("the projections to catch up"):
+    with trio.move_on_after(CATCH_UP_TIMEOUT), waiting_for("the projections to catch up"):
         async with server.open_admin() as admin:
             while True:
                 try:
@@ -174,7 +174,7 @@ async def wait_for_projections(server: Server) -> dict[str, ProjectionDetails]:
                     return {one.name: one for one in found}
                 earlier = None if are_busy else counts
                 await trio.sleep(_POLL)
-    raise OperationTimedOut(f"the projections have not caught up within {PATIENCE:g} seconds")
+    raise OperationTimedOut(f"the projections have not caught up within {CATCH_UP_TIMEOUT:g} seconds")
 
 
 def _are_busy(projections: Sequence[ProjectionDetails]) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-PATIENCE = 60.0
+FIRST_REMINDER = 60.0
 """Seconds after which a wait is logged for the first time."""
 
 _LONGEST_INTERVAL = 3600.0
@@ -16,7 +16,7 @@ class Reminder:
     def __init__(self, waited: float = 0.0) -> None:
         self._since = trio.current_time() - waited
         #: The time of the next reminder, on Trio's clock.
-        self.due = self._since + PATIENCE
+        self.due = self._since + FIRST_REMINDER
 
     @property
     def waited(self) -> float:

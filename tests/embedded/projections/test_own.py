@@ -209,7 +209,7 @@ async def test_an_endless_query_is_faulted_while_the_node_answers(code, monkeypa
 @pytest.mark.long
 async def test_a_query_that_the_engine_cannot_interrupt_ends_its_process(admin, conn, node, monkeypatch):
     monkeypatch.setattr(engine, "TIME_LIMIT", 1000.0)
-    monkeypatch.setattr(engine, "PATIENCE", 2.0)
+    monkeypatch.setattr(engine, "KILL_TIMEOUT", 2.0)
     await admin.create_projection("good", handling("s.n++"))
     await conn.append("a", [event()])
     with pytest.raises(ProjectionFaulted, match="the JavaScript engine crashed, or the query ran for more than"):
@@ -240,7 +240,7 @@ async def test_a_node_stops_at_once_during_an_endless_query(monkeypatch):
     async with open_node(port=None, version="23.10", projections=True) as node, admin_of(node, "http") as admin:
         await admin.create_projection("p", handling("for (;;);", "fromStream('$projections-$all')"), watch=0.2)
         began = time.monotonic()
-    assert time.monotonic() - began < engine.PATIENCE / 2
+    assert time.monotonic() - began < engine.KILL_TIMEOUT / 2
 
 
 @pytest.mark.slow

@@ -458,7 +458,7 @@ async def test_a_listener_that_is_not_started_says_if_it_could_not_store_a_reque
 
     has_begun = trio.Event()
     if hangs:
-        monkeypatch.setattr(entries, "_PATIENCE", 0.2)
+        monkeypatch.setattr(entries, "_RUNNING_RETRY_TIMEOUT", 0.2)
     await fill(bank)
     async with running(bank.listener(handle)):
         await has_begun.wait()

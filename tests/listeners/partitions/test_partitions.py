@@ -558,7 +558,7 @@ async def test_a_rebuild_just_before_a_change_of_the_layout_is_not_undone(shop, 
 
 async def test_a_handler_that_hangs_sets_stalled_since_until_it_returns(shop, monkeypatch):
     # More than one interval of the watch, so that no short wait of the replica counts.
-    monkeypatch.setattr("trio_extreme.net.reminders.PATIENCE", 1.5)
+    monkeypatch.setattr("trio_extreme.net.reminders.FIRST_REMINDER", 1.5)
     stuck = Stuck()
     async with running(listener := shop.listener(stuck)):
         await until_shared([listener], 4)
@@ -571,7 +571,7 @@ async def test_a_handler_that_hangs_sets_stalled_since_until_it_returns(shop, mo
 
 @long
 async def test_waits_are_named(shop, caplog, monkeypatch):
-    monkeypatch.setattr("trio_extreme.net.reminders.PATIENCE", 0.1)
+    monkeypatch.setattr("trio_extreme.net.reminders.FIRST_REMINDER", 0.1)
     stuck = Stuck()
     listener, other = shop.listener(stuck), shop.listener()
     written = await shop.write()

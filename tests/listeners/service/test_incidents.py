@@ -194,7 +194,7 @@ def combinations():
 @pytest.mark.parametrize(("begin", "arrangement"), list(combinations()))
 async def test_doctor_fails_exactly_while_events_are_not_applied(postgres, dsn, monkeypatch, begin, arrangement):
     if begin is hanging_handler:
-        monkeypatch.setattr(members, "PATIENCE", 1)
+        monkeypatch.setattr(members, "FIRST_REMINDER", 1)
     replicas, options = ARRANGEMENTS[arrangement]
     query(dsn, "CREATE TABLE seen (type TEXT)")
     async with AsyncExitStack() as stack:

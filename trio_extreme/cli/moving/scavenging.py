@@ -24,7 +24,7 @@ from trio_extreme.model.backoff import backoff
 from trio_extreme.model.values import ScavengeResult, ScavengeStatus, is_integer
 from trio_extreme.net.waits import waiting_for
 
-PATIENCE = 600.0
+NODE_TIMEOUT = 600.0
 """Seconds for which a node may leave us without an answer, or stay behind its leader."""
 _RUNS = 3
 _ANSWERS_AT_START = (5, 0)
@@ -73,7 +73,7 @@ async def scavenge_node(
     pages: Pages | None = None,
     *,
     is_alone: bool = True,
-    patience: float = PATIENCE,
+    patience: float = NODE_TIMEOUT,
 ) -> Scavenged:
     """Scavenge as often as needed. Raises `CommandFailed` if a scavenge fails, is stopped, or has an unknown outcome.
 

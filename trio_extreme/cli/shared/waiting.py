@@ -17,7 +17,7 @@ from trio_extreme.model.backoff import backoff
 from trio_extreme.net.waits import Describe
 
 _TICK = 0.25
-_PATIENCE = 8
+_TICKS_BEFORE_REPORT = 8
 """Ticks after which a wait is reported: two seconds, which leaves one for Python to start."""
 _MOST_SHOWN = 3
 _BETWEEN_REASONS = 10.0
@@ -37,7 +37,7 @@ async def report_waits(sources: Sequence[Describe]) -> None:
         await trio.sleep(_TICK)
         waits = dict(filter(None, [describe() for describe in sources]))
         ages = {subject: ages.get(subject, -1) + 1 for subject in waits}
-        lasting = [text for subject, text in waits.items() if ages[subject] >= _PATIENCE]
+        lasting = [text for subject, text in waits.items() if ages[subject] >= _TICKS_BEFORE_REPORT]
         if not lasting:
             said = ""
             said_at = -inf

@@ -20,7 +20,7 @@ from trio_extreme.model.values import Position
 
 logger = logging.getLogger("trio_extreme.listeners")
 
-_PATIENCE = 5.0
+_RUNNING_RETRY_TIMEOUT = 5.0
 """Seconds that a request waits for running retries, if no running listener can store it later."""
 
 _REPEAT_INTERVAL = 0.1
@@ -87,7 +87,7 @@ async def request_retry(
 
 async def _request_when_unlocked(session: Session, heads: list[Row]) -> None:
     table = DeadLetterTable(session)
-    deadline = trio.current_time() + _PATIENCE
+    deadline = trio.current_time() + _RUNNING_RETRY_TIMEOUT
     await trio.lowlevel.checkpoint()
     while heads and trio.current_time() < deadline:
         await trio.sleep(_REPEAT_INTERVAL)

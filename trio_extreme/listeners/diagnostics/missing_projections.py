@@ -17,7 +17,7 @@ from trio_extreme.errors import projection_of
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import Credentials
 from trio_extreme.net.nursery import open_plain_nursery
-from trio_extreme.net.reminders import PATIENCE
+from trio_extreme.net.reminders import FIRST_REMINDER
 
 logger = logging.getLogger("trio_extreme.listeners")
 
@@ -31,13 +31,13 @@ async def expecting_stream(
     advice = _advise_on_hyphen(index, "$idx-ce-") if index else _advise_on_hyphen(stream, "$ce-")
 
     async def look_at_index() -> None:
-        await trio.sleep(PATIENCE)
+        await trio.sleep(FIRST_REMINDER)
         with background_check("an index"):
             if not [event async for event in conn.read_all(count=1, filter=filter, credentials=credentials)]:
                 logger.warning("a listener waits for index %r, which is empty; %s", index, advice)
 
     async def look_at_stream() -> None:
-        await trio.sleep(PATIENCE)
+        await trio.sleep(FIRST_REMINDER)
         with background_check("a projection's stream"):
             if await conn.last_number(stream, credentials=credentials) is not None:
                 return

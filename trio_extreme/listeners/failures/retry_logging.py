@@ -12,7 +12,7 @@ import trio
 from trio_extreme.listeners.diagnostics.stalls import HANDLER, Waits, describe
 from trio_extreme.listeners.failures.exception_log import HandlerErrors
 from trio_extreme.listeners.failures.tracebacks import format_traceback
-from trio_extreme.net.reminders import PATIENCE, Reminder
+from trio_extreme.net.reminders import FIRST_REMINDER, Reminder
 from trio_extreme.operations.base import UNAVAILABLE
 
 logger = logging.getLogger("trio_extreme.listeners")
@@ -38,7 +38,7 @@ class _Series:
 
     def is_to_be_logged(self, cause: str) -> bool:
         now = trio.current_time()
-        is_news = cause != self.cause and (self._changes < _MAX_CHANGES or now >= self._logged_at + PATIENCE)
+        is_news = cause != self.cause and (self._changes < _MAX_CHANGES or now >= self._logged_at + FIRST_REMINDER)
         if not (self.reminder.take() or is_news):
             return False
         self._changes += is_news
@@ -95,7 +95,7 @@ class Retries:
         cause = format_traceback(error)
         quiet = trio.current_time() - self._failed_at
         self._failed_at = trio.current_time()
-        if self._series is None or (not retries and quiet >= PATIENCE):
+        if self._series is None or (not retries and quiet >= FIRST_REMINDER):
             self._series = _Series(cause)
         # Further retries of one event with the same cause are not logged here, because `Waits` reports that stall.
         elif (retries and cause == self._series.cause) or not self._series.is_to_be_logged(cause):

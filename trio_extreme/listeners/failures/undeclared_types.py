@@ -25,7 +25,7 @@ import trio
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.model.events import Event
-from trio_extreme.net.reminders import PATIENCE
+from trio_extreme.net.reminders import FIRST_REMINDER
 from trio_extreme.operations.base import NO_ANSWER
 
 logger = logging.getLogger("trio_extreme.listeners")
@@ -71,7 +71,7 @@ class DecodeRetries:
         if _is_transient(error):
             self._failing_since.pop(name, None)
             return True
-        return retried_at - self._failing_since.setdefault(name, retried_at) < PATIENCE
+        return retried_at - self._failing_since.setdefault(name, retried_at) < FIRST_REMINDER
 
     def note_skipped(self, name: str, error: Exception) -> None:
         self._failing_since.pop(name, None)

@@ -16,7 +16,7 @@ from trio_extreme.model.values import END
 
 logger = logging.getLogger("trio_extreme.listeners")
 
-_PATIENCE = 2.0
+_STALLED_PARTITION_TIMEOUT = 2.0
 """Seconds for which the other partitions wait, at first, for one that is stalled."""
 
 
@@ -26,7 +26,7 @@ class Alignment:
     def __init__(self) -> None:
         self._slowest: Any = None
         self._since = 0.0
-        self._patience = _PATIENCE
+        self._patience = _STALLED_PARTITION_TIMEOUT
         self._has_given_up = False
 
     def should_wait(self, slowest: Any, now: float) -> bool:

@@ -32,7 +32,7 @@ from trio_extreme.checkpoints.transactional import StalePlan
 from trio_extreme.errors import TrioExtremeError
 from trio_extreme.net.nursery import open_plain_nursery
 
-_PATIENCE = 1.0
+_CONNECTION_WAIT = 1.0
 """Seconds that a listener goes without any connection."""
 _REFUSAL_DELAY = 10.0
 _LONGEST_IDLE = 5.0
@@ -138,13 +138,13 @@ class Pool:
     @asynccontextmanager
     async def reserve(self) -> AsyncIterator[None]:
         """Count a connection that the caller opens itself. Wait at most a second for room."""
-        deadline = trio.current_time() + _PATIENCE
+        deadline = trio.current_time() + _CONNECTION_WAIT
         self._reserved += 1
         try:
             while self._room < 0 and trio.current_time() < deadline:
                 if self._idle:
                     self.close(self._idle.pop(0)[1])
-                await trio.sleep(_PATIENCE / 50)
+                await trio.sleep(_CONNECTION_WAIT / 50)
             yield
         finally:
             self._reserved -= 1
@@ -178,7 +178,7 @@ class Pool:
             self.first_opened.unpark_all()
         # A connection above the limit exists so that no listener starves. If another connection has just come back,
         # that one serves the waiting listeners, and this one can be closed.
-        if not is_new and self._room < 0 and returned is not session and now - returned_at < _PATIENCE / 2:
+        if not is_new and self._room < 0 and returned is not session and now - returned_at < _CONNECTION_WAIT / 2:
             self.close(session)
         else:
             self._idle.append((now, session))
@@ -205,11 +205,11 @@ class Pool:
 
     def tidy(self) -> None:
         """Do what is due after some time."""
-        self.close_idle(_PATIENCE if self._room < 0 else self.idle_time)
+        self.close_idle(_CONNECTION_WAIT if self._room < 0 else self.idle_time)
         logins = _registry().logins
         now = trio.current_time()
         for connection, since in logins.items():
-            if not connection.pid and now - since > _PATIENCE:
+            if not connection.pid and now - since > _CONNECTION_WAIT:
                 logins[connection] = now
                 make_room(connection.database)
         self.dispatch()
@@ -296,9 +296,9 @@ class PoolShare:
         self._pool.dispatch()
         try:
             while request.result is None:
-                with trio.move_on_after(_PATIENCE):
+                with trio.move_on_after(_CONNECTION_WAIT):
                     await request.answered.wait()
-                is_starving = not self.held and trio.current_time() - self._returned_at >= _PATIENCE
+                is_starving = not self.held and trio.current_time() - self._returned_at >= _CONNECTION_WAIT
                 if request.result is None and is_starving and not self.is_opening:
                     self.start_opening()
         except BaseException:
@@ -349,7 +349,7 @@ class PoolShare:
             else:
                 self._on_refusal(error)
             if isinstance(error, SetupBlocked):
-                pool.hold_back(_PATIENCE, max(1, pool.size))
+                pool.hold_back(_CONNECTION_WAIT, max(1, pool.size))
             elif isinstance(error, DatabaseUnavailable):
                 make_room(pool.database)
             pool.dispatch()
@@ -370,7 +370,7 @@ class PoolShare:
         while True:
             if not pool.size:
                 await pool.first_opened.park()
-            await trio.sleep(min(_PATIENCE / 2, pool.database.timeout / 8))
+            await trio.sleep(min(_CONNECTION_WAIT / 2, pool.database.timeout / 8))
             for session in self.held:
                 if main.end_reason is not None:
                     session.connection.cut(main.end_reason)
@@ -401,7 +401,7 @@ class PoolShare:
             self._beating.pop(session).set()
 
     async def _end_heartbeat(self, session: PostgresSession) -> None:
-        with trio.move_on_after(_PATIENCE, shield=True):
+        with trio.move_on_after(_CONNECTION_WAIT, shield=True):
             await self._beating[session].wait()
             return
         session.connection.cut("a heartbeat got no answer")

@@ -29,7 +29,7 @@ TIME_LIMIT = 1.0
 """Seconds of processor time for compiling a query, and for handling one event."""
 MEMORY_LIMIT = 128 * 1024 * 1024
 """Bytes that one query may allocate."""
-PATIENCE = 10.0
+KILL_TIMEOUT = 10.0
 """Seconds after which the process ends if the engine could not interrupt a query."""
 MISSING = "projections of your own need the extra `projections`: pip install 'trio-extreme[projections]'"
 
@@ -38,7 +38,7 @@ _LIMITS = {
     "InternalError: out of memory": f"the query needs more than {MEMORY_LIMIT >> 20} MiB of memory",
 }
 _NO_MEMORY_FOR_ERROR = ("null", "(Failed obtaining QuickJS error string. Concurrency issue?)")
-_DIED = f"the JavaScript engine crashed, or the query ran for more than {PATIENCE:g} s"
+_DIED = f"the JavaScript engine crashed, or the query ran for more than {KILL_TIMEOUT:g} s"
 _LONGEST_REASON = 2000
 _FRAME = re.compile(r"<input>:(\d{1,9}):(\d{1,9})\)?\n(?!    at parse \(native\))")
 """The line and column of a frame in a stack trace. One above `JSON.parse` has a place in the JSON instead."""
@@ -106,7 +106,7 @@ class Engine:
             self._is_running = False
             if self._process is not None:
                 self._process.kill()
-            with trio.move_on_after(PATIENCE, shield=True):
+            with trio.move_on_after(KILL_TIMEOUT, shield=True):
                 async with self._lock:
                     self._stop()
 
@@ -158,7 +158,7 @@ def _runtime_lines() -> int:
 
 
 def _start(folder: Path) -> subprocess.Popen[bytes]:
-    arguments = json.dumps([str(folder), TIME_LIMIT, MEMORY_LIMIT, PATIENCE])
+    arguments = json.dumps([str(folder), TIME_LIMIT, MEMORY_LIMIT, KILL_TIMEOUT])
     # Without `site` it starts faster.
     command = [sys.executable, "-I", "-S", str(Path(__file__).with_name("worker.py")), arguments]
     pipe = subprocess.PIPE
