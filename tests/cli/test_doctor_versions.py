@@ -56,14 +56,14 @@ def test_one_command_follows_a_deploy_and_its_rollback(doctor, replica, admin, d
     assert verdict(doctor()) == (1, [NONE_RUNS])
     with replica("reports_v1"):
         result = doctor()
-        assert (result.code, result.err) == (0, "")
+        assert (result.code, result.err) == (0, "checked versions: 'reports_v1'\n")
         with replica("reports_v2", fail):
             result = doctor()
             assert verdict(result) == (1, ["in schema 'reports_v2', listener 'loans' has 1 dead letter"])
             (option,) = re.findall(r"see trio-extreme listeners --postgres 'DSN(.+?)'", result.out)
             assert admin("listeners --postgres", dsn + option).values("dead_letters") == [(1,)]
         result = doctor()
-        assert (result.code, result.err) == (0, f"{IDLE}'reports_v2'\n")
+        assert (result.code, result.err) == (0, f"checked versions: 'reports_v1'\n{IDLE}'reports_v2'\n")
     result = doctor()
     assert verdict(result) == (1, [NONE_RUNS])
     assert f"{IDLE}'reports_v1', 'reports_v2'\n" in result.err
@@ -83,7 +83,7 @@ def test_a_version_whose_replica_was_killed_is_idle_even_on_the_search_path(doct
     query(dsn, "INSERT INTO reports_v1.trio_extreme_replicas SELECT id, updated - 31, status FROM saved")
     with replica("reports_v2"):
         result = doctor(dsn=f"{dsn}?options=-csearch_path%3Dreports_v1")
-    assert (result.code, result.err) == (0, f"{IDLE}'reports_v1'\n")
+    assert (result.code, result.err) == (0, f"checked versions: 'reports_v2'\n{IDLE}'reports_v1'\n")
 
 
 @pytest.mark.parametrize(

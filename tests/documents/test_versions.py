@@ -27,6 +27,7 @@ SEARCH_PATH = ', options=f"-csearch_path={SCHEMA}"'
 UPPER_CASE = ('["item"]', '["item"].upper()')
 TYPO = ('["item"]', '["iten"]')
 HANGING = ("    db.defer(", "    await asyncio.Event().wait()\n    db.defer(")
+NO_LOGGING = ("logging.basicConfig(level=logging.INFO)", "")
 NO_GRACE = ("start_timeout=30", "start_timeout=30, grace=0")
 
 
@@ -51,7 +52,7 @@ def order(event_store_server):
 def load(version, *changes):
     """Return a release of the program as a module."""
     module = ModuleType("reports")
-    exec(edited(PROGRAM, (VERSION, version), *changes), vars(module))  # noqa: S102 - our own guide
+    exec(edited(PROGRAM, (VERSION, version), NO_LOGGING, *changes), vars(module))  # noqa: S102 - our own guide
     return module
 
 
@@ -310,6 +311,19 @@ def test_the_form_for_django_under_gunicorn(django_release, order, dsn):
         order(300)
         with django_replica(django_release("1")) as after_rollback:
             assert after_rollback == {"tea": 600}
+
+
+@pytest.mark.long
+def test_gunicorn_without_its_listener_logs_a_limited_wait_and_serves_stale_answers(django_release, order):
+    folder = django_release("1")
+    order(3)
+    assert finish(folder, "django", "listen", "--build")[0] == 0
+    order(1)
+    limited = "from trio_extreme import blocking\nwith blocking.move_on_after(15):\n    listener.catch_up()"
+    save(folder, {"wsgi.py": edited((folder / "wsgi.py").read_text("utf-8"), ("listener.catch_up()", limited))})
+    with serving(folder, {}, "gunicorn", "--preload", "--bind=fd://{fd}", "wsgi") as (web, client):
+        assert client.get("/sales").json() == {"tea": 3}
+        assert "catch_up() has waited" in web.log
 
 
 @pytest.mark.long

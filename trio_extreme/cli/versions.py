@@ -37,6 +37,8 @@ async def _check_read_model(database: Database, max_lag: float | None, prefix: s
     if not running:
         await wait_for_second_look("versions that no replica runs")
         running, idle = await _check_versions(database, max_lag, prefix)
+    if running:
+        notice(f"checked versions: {', '.join(map(repr, running))}")
     if idle:
         notice(f"idle versions, which keep their data until you drop them: {', '.join(map(repr, idle))}")
     if not running:
