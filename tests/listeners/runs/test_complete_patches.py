@@ -21,6 +21,7 @@ from trio_extreme import (
     MemoryCheckpoints,
     NewEvent,
     PostgresCheckpoints,
+    Settings,
     StreamMetadata,
     open_connection,
 )
@@ -132,6 +133,34 @@ async def test_a_patch_waits_for_a_follower_that_has_only_seen_the_deletion(auto
         nursery.start_soon(balancer.lag, 0)
         await listener.patch(seen)
     assert seen.checkpoints == [2, 3]
+
+
+@always_both_protocols
+@pytest.mark.parametrize("source", ["leader", "log", "none"])
+async def test_a_patch_of_a_deleted_stream_ends_in_a_cluster(autojump_clock, version, seen, source, caplog):
+    """`source` is what can confirm the deletion."""
+    async with open_cluster(3, version=version, port=None) as cluster:
+        leader = await cluster.wait_for_master()
+        await trio.sleep(2)
+        settings = cluster.replicas[0].settings
+        if source == "leader":
+            nodes = [(node.host, node.http_port) for node in cluster.nodes]
+            settings = Settings(nodes=nodes, grpc=settings.grpc, username="admin", password="changeit")
+        if source != "log":
+            # This user may not read `$all`.
+            settings = settings.replace(username="ops")
+        async with (
+            open_connection(leader.settings, connect=cluster.connect) as writer,
+            open_connection(settings, connect=cluster.connect) as conn,
+            running(listener := listen(conn, Seen())),
+        ):
+            await listener.reached(await writer.append("people", new_events(2)))
+            await writer.delete_stream("people", expected=1)
+            await trio.sleep(2)
+            with trio.fail_after(60):
+                await listener.patch(seen)
+    assert seen.checkpoints == []
+    assert ("count as gone" in caplog.text) == (settings.grpc and source == "none")
 
 
 @always_both_protocols
