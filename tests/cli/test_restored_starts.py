@@ -1,4 +1,4 @@
-"""A restore corrects the start that a group got from a backup of release 0.7.0, and keeps the operator's."""
+"""A restore keeps and reports a group's later start, which can come from the operator or from a backup of 0.7.0."""
 
 import pytest
 
@@ -51,12 +51,20 @@ def first_delivered(server, stream):
 
 
 @pytest.mark.parametrize("stream", ["orders", ALL])
-def test_a_start_from_a_backup_without_the_creation_is_corrected(new, backup, stream):
+def test_a_start_from_a_backup_without_the_creation_is_reported_with_a_remedy(new, backup, stream):
     lines = backup.splitlines(keepends=True)
     restore(new, "".join(line for line in lines if "$export-hidden-$persistent" not in line), "--partial")
     assert first_delivered(new, stream) == 3
+    assert "delete the group on the target" in restore(new, backup)
+    use(new, lambda conn, _: conn.delete_persistent(stream, "g"))
     restore(new, backup)
     assert first_delivered(new, stream) == 1
+
+
+def test_a_group_that_the_operator_has_created_beforehand_keeps_its_start(new, backup):
+    use(new, lambda conn, _: conn.create_persistent("orders", "g", PersistentSettings(start_from=3)))
+    restore(new, backup)
+    assert first_delivered(new, "orders") == 3
 
 
 @pytest.mark.parametrize("how", ["update", "create again", "update and scavenge"])

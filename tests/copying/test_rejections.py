@@ -64,7 +64,7 @@ async def model(request, servers, tmp_path):
     return model
 
 
-@pytest.mark.parametrize("later", ["", "defg"])
+@pytest.mark.parametrize(("model", "later"), [(ALL, ""), (ALL, "defg"), ("s", "defg")], indirect=["model"])
 async def test_a_listener_that_was_rebuilt_on_the_target_keeps_its_checkpoint(servers, model, later):
     await servers.new.append("s", events(*later))
     await model.rebuild(servers.new)
@@ -72,6 +72,23 @@ async def test_a_listener_that_was_rebuilt_on_the_target_keeps_its_checkpoint(se
     for _ in range(2):
         await model.assert_rejected("has started over")
     assert await model.listen(servers.new) == "abc" + later
+
+
+@pytest.mark.parametrize("model", ["s"], indirect=True)
+@pytest.mark.parametrize("side", ["old", "new"])
+async def test_a_lower_number_can_come_from_a_rebuild_on_either_server(servers, model, side, caplog):
+    await model.rebuild(getattr(servers, side))
+    if side == "old":
+        # This rebuild was stopped after the first letter.
+        model.letters = "a"
+        await model.store_text("totals", "2@s")
+    else:
+        await model.listen(servers.new)
+    await model.translate()
+    assert "last ran on the target, store 2@s again" in caplog.text
+    if side == "new":
+        await model.store_text("totals", "2@s")
+    assert await model.listen(servers.new) == "abc"
 
 
 async def test_a_listener_that_was_only_reset_is_accepted(servers, model):

@@ -1,10 +1,9 @@
 """Tells a group's start that release 0.7.0 has set too late from a start that the operator has raised.
 
-`placing.py` asks here if a group without a checkpoint starts later on the target than on the source. Up to 0.7.0, that
-had two causes:
+`placing.py` asks here if a group without a checkpoint starts later on the target than on the source. Up to 0.7.0, a
+copy counted the left-out events at the end of a stream, so the start was beyond the end of the target's stream.
 
-- A copy counted the left-out events at the end of a stream, so the start was beyond the end of the target's stream.
-- A backup lacked the list of groups that showed the creation, so the restore created the group at a later list.
+A backup of those releases could also give a late start. Nothing tells that start from a correct one, so it is kept.
 
 The lists of groups in the target's log show when each start was set. That log is read at most once.
 """
@@ -16,7 +15,6 @@ from dataclasses import dataclass
 
 import trio
 
-from trio_extreme.copying.backup import Backup
 from trio_extreme.copying.groups import Group, parse_group, read_entries
 from trio_extreme.copying.pair import Pair
 from trio_extreme.model.values import Position
@@ -29,8 +27,6 @@ class _History:
 
     #: The latest start, or None while the group does not exist.
     start: int | Position | None = None
-    #: How often the start has changed, including creations and deletions.
-    changes: int = 0
     #: The next event number of the stream at the last change, or None if a scavenge has made that unknown.
     stream_end: int | None = None
 
@@ -41,19 +37,14 @@ class LateStarts:
     def __init__(self, pair: Pair, groups: Collection[tuple[str, str]]) -> None:
         self._pair = pair
         self._histories = {key: _History() for key in groups}
-        self._has_all_lists = True
         self._is_read = False
         self._reading = trio.Lock()
 
     async def is_mistake(self, existing: Group, original: int | Position, translated: int | Position) -> bool:
-        """Return whether a copy or a restore has set the start of `existing`, which is later than `translated`.
+        """Return whether a copy has set the start of `existing`, which is later than `translated`.
 
         `original` is the group's start on the source.
         """
-        if isinstance(self._pair.source, Backup):
-            history = await self._find_history(existing)
-            if self._has_all_lists and history.changes == 1:
-                return True
         if not (isinstance(original, int) and original > 0 and any(entry.leaves_out for entry in self._pair.entries)):
             return False
         numbering = await self._pair.numbers.load(existing.stream, original - 1)
@@ -81,10 +72,8 @@ class LateStarts:
                     continue
                 is_next = event.number == next_list
                 next_list = event.number + 1
-                self._has_all_lists &= is_next
                 starts = {(one.stream, one.name): one.stored_start for one in map(parse_group, read_entries(event))}
                 for key, history in self._histories.items():
                     if starts.get(key) != history.start:
                         history.start = starts.get(key)
-                        history.changes += 1
                         history.stream_end = ends[key[0]] if is_next else None

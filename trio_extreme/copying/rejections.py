@@ -5,8 +5,8 @@ checkpoint, which does not name its server. `checkpoints.py` asks here before it
 translating one of the target makes the listener skip or repeat events.
 
 Rule 1: a checkpoint that exists on only one side belongs to that side.
-Rule 2: otherwise, a listener whose checkpoint has moved backwards has started over, perhaps on the target.
-Rule 3: otherwise, nothing shows the server. That is why each rejection says when not to translate again.
+Rule 2: otherwise, nothing shows the server, because a listener can start over on either. That is why each rejection
+says when not to translate again.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import TypeAlias
 from trio_extreme.copying.backup import Backup
 from trio_extreme.copying.calls import retry
 from trio_extreme.copying.markers import find_event
-from trio_extreme.copying.positions import BEFORE_LOG, BEFORE_STREAM, Positions, is_before
+from trio_extreme.copying.positions import BEFORE_LOG, BEFORE_STREAM, Positions
 from trio_extreme.copying.servers import Server, Source
 from trio_extreme.errors import CheckpointError
 from trio_extreme.model.values import Position
@@ -36,8 +36,8 @@ class Verdict(Enum):
     UNKNOWN = auto()
 
 
-async def judge_change(positions: Positions, rejected: Rows, current: Rows) -> Verdict:
-    """Return whether the `current` checkpoint, which has replaced the `rejected` one, can be translated."""
+async def judge_change(positions: Positions, current: Rows) -> Verdict:
+    """Return whether the `current` checkpoint, which has replaced a rejected one, can be translated."""
     distinct = set(current)
     if all([await _is_same_on_both(positions, *row) for row in distinct]):
         return Verdict.SAFE
@@ -45,8 +45,6 @@ async def judge_change(positions: Positions, rejected: Rows, current: Rows) -> V
     is_on_target = all([await _exists(positions.pair.target, *row) for row in distinct])
     if is_on_source != is_on_target:
         return Verdict.SAFE if is_on_source else Verdict.UNSAFE
-    if rejected and any(all(is_before(now, before) for _, before in rejected) for _, now in distinct):
-        return Verdict.UNSAFE
     return Verdict.UNKNOWN
 
 
