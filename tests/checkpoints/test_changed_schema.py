@@ -81,7 +81,7 @@ def test_a_change_of_the_schema_is_warned_of_once(deploy, dsn, caplog, request, 
         f"'{before or 'public'}' has a checkpoint with this name for the same events. If the schema of the store was "
         "changed, the listener does not continue from there: stop it, and restore the previous schema. If it has "
         "written to the previous tables, also call rebuild(). If it is a new tenant or a new version of a read model, "
-        "with its own tables, ignore this"
+        "with its own empty tables and no side effects, ignore this"
     )
     assert caplog.text.count("has no checkpoint") == 1
     assert deploy(after, **options) == []
