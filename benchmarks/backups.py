@@ -51,7 +51,8 @@ _NOTHING = Path(os.devnull)
 @contextmanager
 def _empty_node() -> Iterator[str]:
     with running("benchmarks.serving", "0", "26.1", "grpc") as (port, _):
-        yield f"esdb://admin:changeit@127.0.0.1:{port}?tls=false"
+        # On a busy machine, a node with a large log can be silent for several seconds.
+        yield f"esdb://admin:changeit@127.0.0.1:{port}?tls=false&keepAliveTimeout=60000"
 
 
 def _write_log(path: Path, shape: _Shape, events: int) -> None:
