@@ -159,6 +159,11 @@ async def test_a_patch_of_a_deleted_stream_ends_in_a_cluster(autojump_clock, ver
             await trio.sleep(2)
             with trio.fail_after(60):
                 await listener.patch(seen)
+            # A second search of the log would have to download this event, whose stream has the same prefix.
+            await writer.append("people-2", NewEvent("Large", bytes(100_000)))
+            await trio.sleep(2)
+            await listener.patch(seen)
+            assert conn.statistics().bytes_received < 100_000
     assert seen.checkpoints == []
     assert ("count as gone" in caplog.text) == (settings.grpc and source == "none")
 
