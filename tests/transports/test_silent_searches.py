@@ -57,7 +57,7 @@ async def test_a_search_whose_call_has_brought_only_the_last_event_again_is_no_p
 
 
 async def read_and_hang(reader):
-    for records in reader._pages():
+    for records in reader._log_pages():
         await reader._send_page(records)
     await trio.sleep_forever()
 
