@@ -65,7 +65,7 @@ def catch_up(server, file="shop.db", *, is_broken=False):
         async with run_listeners(on_log, on_stream):
             await on_log.reached(await conn.head())
             await on_stream.reached(await conn.last_number("orders"))
-            while not is_broken and (await on_log.dead_letters() or await on_stream.dead_letters()):
+            while not is_broken and (await on_log.dead_letters() or await on_stream.dead_letters()):  # noqa: ASYNC110 - nothing announces it
                 await trio.lowlevel.checkpoint()
 
     use(server, listen)
