@@ -23,7 +23,7 @@ from trio_extreme.operations.group_settings import CONFIGURATION
 
 @dataclass
 class _History:
-    """What the target's log shows of a group."""
+    """The last change of a group's start in the target's log."""
 
     #: The latest start, or None while the group does not exist.
     start: int | Position | None = None

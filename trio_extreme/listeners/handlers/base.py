@@ -23,7 +23,7 @@ STOP: Final = Sign.STOP
 
 
 class BaseHandlers:
-    """What the library asks of `Handlers`. It lets the modules that `Handlers` depends on recognize one."""
+    """The abstract base of `Handlers`. It lets the modules that `Handlers` depends on recognize one."""
 
     # For each event type its function, and the class of its body if it is typed.
     _by_type: dict[str, tuple[Callable[..., Awaitable[object]], type | None]]

@@ -37,7 +37,7 @@ class PatchEvents:
     def __init__(
         self, source: Source, who: str, handle: Callable[[Event], Awaitable[object]], first: int | Position, last: Any
     ) -> None:
-        #: What the patch is waiting for, for the log.
+        #: Describes the patch's current wait in log messages.
         self.awaited = "the server to send the first events of its patch"
         self._source = source
         self._who = who
