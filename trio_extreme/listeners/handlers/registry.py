@@ -201,6 +201,7 @@ class CombinedHandlers(Combination, Handlers):
     def __init__(self, models: list[Model]) -> None:
         super().__init__()
         self._models = models
+        # A view, not a dict, so that it includes functions that are registered with the models later.
         self._by_type = ChainMap(*[model.handlers._by_type for model in models if not model.is_opaque])  # type: ignore[assignment]
 
     def __repr__(self) -> str:
