@@ -19,12 +19,15 @@ from tests.released.write import (
     AFTER,
     BEFORE,
     GROUP,
+    GROUP_COUNT,
     LISTENERS,
     METADATA,
     NOW,
     PARTITIONED,
     STORED,
     TIMEOUT,
+    Large,
+    Small,
     Statement,
     cut_over,
     deposit,
@@ -36,12 +39,14 @@ from tests.released.write import (
     run_listeners,
     run_partitions,
     running_with_dead_letters,
+    sizes_on,
     statements_on,
     store_snapshot,
 )
 from tests.support.postgres import dsn, find_programs, postgres, query
 from trio_extreme import (
     ALL,
+    CheckpointError,
     Credentials,
     FileCheckpoints,
     NewEvent,
@@ -81,6 +86,7 @@ since_4c35b40 = releases(but=["fffb429"])
 since_74bb5c2 = releases(but=["fffb429", "4c35b40"])
 after_37aee61 = releases(but=["fffb429", "4c35b40", "74bb5c2", "37aee61"])
 after_0630b88 = releases(but=["fffb429", "4c35b40", "74bb5c2", "37aee61", "0630b88"])
+after_565b63e = releases(but=COMMITS[: COMMITS.index("565b63e") + 1])
 
 
 @pytest.fixture
@@ -209,7 +215,7 @@ WITHOUT_SNAPSHOTS = ["fffb429", "4c35b40", "74bb5c2", "37aee61", "0630b88", "0a0
 @pytest.mark.parametrize("commit", [*(commit for commit in COMMITS if commit not in WITHOUT_SNAPSHOTS), "unreleased"])
 async def test_a_command_starts_from_a_snapshot(commit, tmp_path):
     if commit == "unreleased":
-        await store_snapshot(tmp_path)
+        await store_snapshot(tmp_path / "snapshots.db", statements_on)
     else:
         (tmp_path / "snapshots.db").write_bytes(gzip.decompress((STORED / commit / "snapshots.db.gz").read_bytes()))
     applied = []
@@ -217,6 +223,27 @@ async def test_a_command_starts_from_a_snapshot(commit, tmp_path):
         result = await statements_on(conn, applied).decide("account-1", lambda _: [], id="2")
     assert result.state == Statement({0: Decimal("0.25"), 1: Decimal("0.5"), 2: Decimal("0.75")})
     assert (result.is_repeat, applied) == (True, [3])
+
+
+@after_565b63e
+async def test_a_snapshot_remembers_which_tags_were_passed(folder):
+    applied = []
+    async with opened(folder / "tags.db", "26.1") as (_, conn):
+        sizes, _ = await sizes_on(conn, applied).load("account-1")
+    assert applied == [3]
+    assert sizes == [Small(), Large(sum=2), Large(sum=3)]
+    assert ["kind" in size.model_fields_set for size in sizes] == [False, True, True]
+
+
+@after_565b63e
+async def test_a_snapshot_with_other_fields_is_skipped(folder):
+    class WithFee(Large):
+        fee: int = 0
+
+    applied = []
+    async with opened(folder / "tags.db", "26.1") as (_, conn):
+        await sizes_on(conn, applied, WithFee).load("account-1")
+    assert applied == [1, 2, 3]
 
 
 # --- checkpoints
@@ -385,6 +412,23 @@ async def test_translated_partitions_are_not_translated_again(restored_dsn, sour
     await assert_partitions_continue(target, restored_dsn)
 
 
+@after_565b63e
+async def test_a_rejected_listener_that_was_rebuilt_on_the_target_is_not_translated(folder, source, target):
+    async def clear(db):
+        await db.execute("DELETE FROM handled")
+
+    store = SqliteCheckpoints(folder / "rejected.db")
+    async with running_with_dead_letters(source, store, failing="Paid") as listener:
+        pass
+    await listener.rebuild(clear)
+    async with running_with_dead_letters(target, store, failing=None):
+        pass
+    checkpoint = await store.load("orders")
+    with pytest.raises(CheckpointError, match="has started over since it was rejected"):
+        await move_checkpoints(source, target, store, ["orders"])
+    assert await store.load("orders") == checkpoint
+
+
 @pytest.fixture
 async def with_orphans(folder):
     async with (
@@ -443,6 +487,24 @@ def test_an_exported_log_is_restored(folder, server):
     succeeds("import", "--restore", "--url", server.admin_url, folder / "all.jsonl")
     server.call(assert_content)
     server.call(lambda conn: assert_group(conn, ["Packed", "Shipped"]))
+
+
+@after_565b63e
+@pytest.mark.parametrize(("count", "options"), [(GROUP_COUNT, []), (3, ["--partial"])], ids=["whole", "cut off"])
+async def test_shortened_lists_restore_the_settings_and_starts_of_groups(folder, count, options):
+    backup = (folder / "groups.jsonl").read_bytes()
+    if options:
+        last_job = backup.index(f"Job{count - 1}".encode())
+        backup = backup[: backup.index(b"\n", last_job) + 1]
+    async with opened(folder / "new.db", "26.1") as (node, conn), open_admin(node.settings) as admin:
+        command = [*PROGRAM, "import", "--restore", *options, "--url", node.connection_string]
+        await trio.run_process(command, stdin=backup)
+        assert len(await admin.groups()) == count
+        for number in range(count):
+            assert (await admin.group("jobs", str(number))).settings.max_retry_count == number
+            with trio.fail_after(TIMEOUT):
+                async with conn.subscribe_persistent("jobs", str(number)) as events:
+                    assert (await anext(events)).number == number
 
 
 @since_74bb5c2

@@ -18,9 +18,12 @@ from functools import partial
 from operator import attrgetter
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Annotated, Literal
 from uuid import NAMESPACE_URL, uuid5
 
+import pytest
 import trio
+from pydantic import BaseModel, Field
 
 import trio_extreme
 from tests.released.programs import ROOT, extract
@@ -31,6 +34,7 @@ from trio_extreme import (
     END,
     START,
     Acl,
+    CheckpointError,
     FileCheckpoints,
     Filter,
     Listener,
@@ -70,6 +74,7 @@ AFTER = [
 """Events: stream, type, data, metadata, and whether they claim to be JSON."""
 METADATA = StreamMetadata(max_count=10, acl=Acl(read=("jane", "$ops")), custom={"owner": "Pera"})
 GROUP = PersistentSettings(start_from=START, max_retry_count=3, checkpoint_min_count=1, checkpoint_max_count=1)
+GROUP_COUNT = 6
 LISTENERS = {
     "stream": ("order-1", {}),
     "category": ("$ce-order", {}),
@@ -248,6 +253,15 @@ async def store_dead_letters(conn, folder):
             await dump(server, folder / "dead-letters.sql")
 
 
+async def store_rejection(conn, folder):
+    """Try to translate the checkpoint of the listener with dead letters, which leaves a marker."""
+    path = folder / "rejected.db"
+    path.write_bytes((folder / "dead-letters.db").read_bytes())
+    async with opened(folder / "target.db", "26.1") as (_, target):
+        with pytest.raises(CheckpointError, match="dead letters"):
+            await trio_extreme.copying.move_checkpoints(conn, target, SqliteCheckpoints(path), ["orders"])
+
+
 async def copy(conn, folder):
     async with opened(folder / "target.db", "26.1") as (_, target):
         async with trio_extreme.open_copier(conn, target) as copier:
@@ -327,11 +341,48 @@ def statements_on(conn, applied):
     return trio_extreme.Aggregates(conn, types, initial=lambda: Statement({}), evolve=evolve, snapshots=snapshots)
 
 
-async def store_snapshot(folder):
+async def store_snapshot(path, aggregates_on):
     """Store a snapshot of two events, and one event after it."""
-    async with opened(folder / "snapshots.db", "26.1") as (_, conn):
+    async with opened(path, "26.1") as (_, conn):
         for amount in (1, 2, 3):
-            await statements_on(conn, []).decide("account-1", lambda _, n=amount: [Deposited(n)], id=str(amount))
+            await aggregates_on(conn, []).decide("account-1", lambda _, n=amount: [Deposited(n)], id=str(amount))
+
+
+class Small(BaseModel):
+    kind: Literal["small"] = "small"
+
+
+class Large(BaseModel):
+    kind: Literal["large"] = "large"
+    amount: int = Field(alias="sum")
+
+
+def sizes_on(conn, applied, large=Large):
+    """Like `statements_on`, but the state has a union of models. Only the tag of `large` is passed explicitly."""
+
+    def evolve(sizes, event):
+        applied.append(event.amount)
+        return [*sizes, Small() if event.amount == 1 else large(kind="large", sum=event.amount)]
+
+    declared = list[Annotated[Small | large, Field(discriminator="kind")]]
+    snapshots = trio_extreme.Snapshots("sizes", declared, version=1, every=2)
+    types = trio_extreme.EventTypes(Deposited)
+    return trio_extreme.Aggregates(conn, types, initial=list, evolve=evolve, snapshots=snapshots)
+
+
+async def export(node, streams, path):
+    url = f"eventstore://admin:changeit@{node.settings.address}"
+    command = [sys.executable, "-m", "trio_extreme", "export", "--url", url, *streams]
+    path.write_bytes((await trio.run_process(command, capture_stdout=True)).stdout)
+
+
+async def export_groups(folder):
+    """Create each group at the end of `jobs`, before the event with its number. The backup shortens the older lists."""
+    async with open_node(version="23.10") as node, open_connection(node.settings) as conn:
+        for number in range(GROUP_COUNT):
+            await conn.create_persistent("jobs", str(number), PersistentSettings(max_retry_count=number))
+            await conn.append("jobs", NewEvent(f"Job{number}"))
+        await export(node, [ALL], folder / "groups.jsonl")
 
 
 async def deposit(conn, amount):
@@ -349,13 +400,17 @@ async def react(conn, amount):
 
 async def write(folder):
     is_since_0_4 = hasattr(getattr(trio_extreme, "Aggregates", None), "decide_with")
+    is_since_0_9 = hasattr(Listener, "catch_up")
     if hasattr(trio_extreme, "Aggregates"):
         async with opened(folder / "commands.db", "26.1") as (_, conn):
             await deposit(conn, 30)
             if is_since_0_4:
                 await react(conn, 7)
     if hasattr(trio_extreme, "Snapshots"):
-        await store_snapshot(folder)
+        await store_snapshot(folder / "snapshots.db", statements_on)
+    if is_since_0_9:
+        await store_snapshot(folder / "tags.db", sizes_on)
+        await export_groups(folder)
     async with opened(folder / "source.db", "4.1.1") as (node, conn):
         await fill(node, conn)
         await run_listeners(conn, FileCheckpoints(folder / "checkpoints.json"))
@@ -370,18 +425,12 @@ async def write(folder):
             await copy_orphans(folder)
         if hasattr(trio_extreme, "DeadLetter"):
             await store_dead_letters(conn, folder)
+        if is_since_0_9:
+            await store_rejection(conn, folder)
         await append(conn, AFTER)
         await settle()
-        export = [
-            sys.executable,
-            "-m",
-            "trio_extreme",
-            "export",
-            "--url",
-            f"eventstore://admin:changeit@{node.settings.address}",
-        ]
-        for name, streams in {"all.jsonl": [ALL], "streams.jsonl": ["order-1", "фото", "cut"]}.items():
-            (folder / name).write_bytes((await trio.run_process([*export, *streams], capture_stdout=True)).stdout)
+        await export(node, [ALL], folder / "all.jsonl")
+        await export(node, ["order-1", "фото", "cut"], folder / "streams.jsonl")
         (folder / "source.log").write_text("\n".join(await log_of(conn)), "utf-8")
 
 
