@@ -6,7 +6,8 @@ from dataclasses import dataclass, make_dataclass
 from typing import Annotated, Generic, Literal, TypeVar
 
 import pytest
-from pydantic import BaseModel, Discriminator, Field, RootModel, Tag, TypeAdapter, create_model
+from pydantic import AfterValidator, BaseModel, Discriminator, Field, RootModel, Tag, TypeAdapter, create_model
+from pydantic_core import PydanticCustomError
 from typing_extensions import TypedDict
 
 from tests.aggregates.accounts import accounts_on, warnings_in
@@ -102,6 +103,15 @@ async def test_a_union_is_stored_and_remembers_which_fields_were_set(conn, caplo
     # This is how 0.8.0 reads it.
     (snapshot,) = await stored_in(conn)
     assert TypeAdapter(declared).validate_json(snapshot.data) == state
+
+
+async def test_a_validator_may_report_a_missing_tag_without_its_name(conn, caplog):
+    def reject(state):
+        raise PydanticCustomError("union_tag_not_found", "no tag")
+
+    await run_commands(conn, Annotated[int, AfterValidator(reject)], 1)
+    (warning,) = warnings_in(caplog)
+    assert "rejects the JSON (union_tag_not_found)" in warning
 
 
 @pytest.mark.parametrize("name", INEXACT)
