@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import asdict
 from typing import Any
 
@@ -101,4 +102,7 @@ class _GroupArgument(click.Argument):
             raise click.UsageError(f"the stream and the group are two arguments: {call}", ctx) from None
 
 
-group_argument = click.argument("group", cls=_GroupArgument, type=parse_group, metavar="GROUP")
+def group_argument(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the argument GROUP to a command."""
+    # Each command needs a new decorator, because one of click 8.1.0 forgets `cls` after its first use.
+    return click.argument("group", cls=_GroupArgument, type=parse_group, metavar="GROUP")(command)
