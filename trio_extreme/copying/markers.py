@@ -12,8 +12,8 @@ Format 2 adds `format`, and:
 - `original`: the checkpoint in the source's log. It differs from `from` if an earlier target was abandoned
 - `source`, `target`: the landmarks of both logs, a few events by which each is recognised. Servers have no lasting id,
   and users may delete the record
-- `rejected`: present if the latest attempt was rejected. It has that attempt's `checkpoint` and the landmarks of its
-  `source`. With `alone`, there was no marker before, and the other members serve only releases up to 0.8.0, which
+- `rejected`: present if the latest attempt was rejected. It has the first rejected `checkpoint` and the landmarks of
+  its `source`. With `alone`, there was no marker before, and the other members serve only releases up to 0.8.0, which
   ignore `rejected`
 """
 
