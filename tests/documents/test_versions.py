@@ -269,7 +269,7 @@ def django_release(tmp_path, dsn, monkeypatch):
     }
     settings = {
         "ALLOWED_HOSTS": ["127.0.0.1"],
-        "DATABASES": {"default": {"ENGINE": "django.db.backends.postgresql", **login}},
+        "DATABASES": {"default": {"ENGINE": "django.db.backends.postgresql", "OPTIONS": {"pool": True}, **login}},
         "DEFAULT_AUTO_FIELD": "django.db.models.BigAutoField",
         "INSTALLED_APPS": ["reports"],
         "ROOT_URLCONF": "views",
@@ -280,6 +280,7 @@ def django_release(tmp_path, dsn, monkeypatch):
             "settings.py": "".join(f"{name} = {value!r}\n" for name, value in settings.items()),
             "views.py": VIEWS,
             "wsgi.py": WSGI + block_with("commands.listen import"),
+            "wsgi_and_wait.py": "import signal, wsgi\nprint('loaded', flush=True)\nsignal.pause()\n",
             "reports/__init__.py": "",
             "reports/models.py": edited(block_with("class Sale"), (VERSION, version)),
             "reports/management/commands/listen.py": edited(block_with("class Command"), *changes),
@@ -311,6 +312,15 @@ def test_the_form_for_django_under_gunicorn(django_release, order, dsn):
         order(300)
         with django_replica(django_release("1")) as after_rollback:
             assert after_rollback == {"tea": 600}
+
+
+def test_gunicorn_forks_no_connection_of_the_pool(django_release, dsn):
+    """Workers that shared a connection would receive each other's rows."""
+    folder = django_release("1")
+    assert finish(folder, "django", "listen", "--build")[0] == 0
+    with running(folder, {"PGAPPNAME": "master"}, "wsgi_and_wait") as master:
+        master.until(lambda: "loaded" in master.log)
+        master.until(lambda: query(dsn, "SELECT FROM pg_stat_activity WHERE application_name = 'master'") == [])
 
 
 @pytest.mark.long
