@@ -109,7 +109,7 @@ def test_a_version_with_only_a_standby_is_a_fault_unless_it_ends(
 
 
 def test_a_version_that_starts_before_the_second_look_is_found(doctor, replica, monkeypatch):
-    wait = "trio_extreme.cli.versions.wait_for_second_look"
+    wait = "trio_extreme.cli.doctor_versions.wait_for_second_look"
     with ExitStack() as stack:
         monkeypatch.setattr(wait, lambda _: trio.to_thread.run_sync(stack.enter_context, replica("reports_v1")))
         assert verdict(doctor()) == (0, [])

@@ -1,4 +1,4 @@
-"""Names the schemas whose listeners a command does not see, because it reads only one table of checkpoints."""
+"""Finds the schemas that have a table of checkpoints, and names those whose listeners a command does not see."""
 
 from __future__ import annotations
 
@@ -7,7 +7,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from urllib.parse import quote
 
+from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.checkpoints.sql.postgres.tables import NoCheckpointTable
+from trio_extreme.checkpoints.sql.store import OBSERVER, open_session
+from trio_extreme.cli.shared.database import Database
 from trio_extreme.cli.shared.output import counted, notice
 
 _MOST_SHOWN = 10
@@ -42,3 +45,18 @@ def option_for(schema: str) -> str:
         # The server splits the options at spaces, and then converts a name without quotation marks to lower case.
         schema = re.sub(r"[\s\\]", r"\\\g<0>", '"' + schema.replace('"', '""') + '"')
     return "options=" + quote(f"-csearch_path={schema}", safe="")
+
+
+async def list_schemas(database: Database) -> tuple[str | None, Sequence[str]]:
+    """Return the schema of the first table of checkpoints on the search path, and all schemas with such a table."""
+    try:
+        async with open_session(database.store, OBSERVER) as session:
+            assert isinstance(session, PostgresSession)
+            return session.table_schema, [session.table_schema, *await session.list_other_schemas()]
+    except NoCheckpointTable as error:
+        return None, error.other_schemas
+
+
+def in_schema(database: Database, schema: str) -> Database:
+    assert database.store_in is not None
+    return Database(database.store_in(schema), f"--postgres 'DSN?{option_for(schema)}'")
