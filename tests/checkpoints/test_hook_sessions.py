@@ -5,12 +5,14 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import sqlalchemy
 from sqlalchemy import text
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import Session, sessionmaker
 
 from tests.checkpoints.drivers import ALCHEMY, each_driver, inserting
 from tests.checkpoints.test_drivers import LOCKS, settings, shop, start
-from tests.faces.using import wait_until
-from trio_extreme import CheckpointError
+from tests.faces.using import PATIENCE, wait_until
+from tests.support.helpers import new_events
+from trio_extreme import STOP, CheckpointError, blocking
+from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints
 
 __all__ = ["settings", "shop", "start"]
 
@@ -90,3 +92,92 @@ def test_a_session_that_stays_open_fails_the_next_transaction(driver, start, sho
     replica = start(with_hook(driver, lambda session, _: Session(bind=session.bind).scalar(text("SELECT 1"))))
     assert isinstance(replica.until_failed(), CheckpointError)
     assert shop.rows() == [0]
+
+
+@each_driver(["psycopg", "psycopg2"])
+@pytest.mark.parametrize("is_in_transaction", [False, True])
+def test_reached_leaves_the_connection_to_a_slow_hook(driver, start, shop, is_in_transaction):
+    def hook(session, number):
+        with Session(bind=session.bind) as other:
+            if is_in_transaction:
+                other.execute(text("INSERT INTO seen VALUES (:n)"), {"n": 200 + number})
+            if number == 1:
+                statements = session.bind.statements
+                with ThreadPoolExecutor() as requests:
+                    requests.submit(replica.call, "reached", 0).result(PATIENCE)
+                foreign_statements.append(session.bind.statements - statements)
+            other.execute(text("INSERT INTO seen VALUES (:n)"), {"n": 100 + number})
+            other.commit()
+
+    foreign_statements = []
+    replica = start(with_hook(driver, hook))
+    shop.append(2)
+    replica.until_at(1)
+    assert shop.rows() == [0, 1, 100, 101, *[200, 201] * is_in_transaction]
+    assert foreign_statements == [0]
+
+
+@each_driver(ALCHEMY)
+def test_reached_beside_short_hooks_loses_no_write_and_needs_no_login(driver, start, shop, dsn, monkeypatch):
+    monkeypatch.setattr("trio_extreme.checkpoints.sql.driver_session._HOOK_TIME", PATIENCE)
+    engine = driver.engine(dsn, poolclass=sqlalchemy.NullPool)
+    logins = []
+    sqlalchemy.event.listen(getattr(engine, "sync_engine", engine), "do_connect", lambda *_: logins.append(1))
+    store = SqlAlchemyCheckpoints(engine, timeout=600)
+    replica = start(with_hook(driver, lambda *args: publish(*args, seconds=0.01)), store=store)
+    shop.append(1)
+    replica.until_at(0)
+    shop.append(19)
+    while replica.status.place < 19 and replica.error is None:
+        replica.call("reached", 0)
+    replica.until_at(19)
+    assert (shop.rows(), logins) == ([*range(20), *range(100, 120)], [1])
+
+
+@each_driver(["psycopg"])
+def test_reached_during_a_hook_notices_a_rebuild_by_another_process(driver, start, shop):
+    def hook(_, number):
+        if number == 1 and not answers:
+            shop.query("UPDATE trio_extreme_checkpoints SET checkpoint = '-1@people'; DELETE FROM seen")
+            with ThreadPoolExecutor() as requests:
+                answers.append(requests.submit(is_reached_soon).result(PATIENCE))
+
+    def is_reached_soon():
+        with blocking.move_on_after(1):
+            replica.call("reached", 0)
+            return True
+        return False
+
+    answers = []
+    replica = start(with_hook(driver, hook))
+    shop.append(2)
+    replica.until(lambda: answers and shop.rows() == [0, 1])
+    assert answers == [False]
+
+
+def test_reached_during_a_hook_opens_no_transaction_on_a_shared_connection(settings):
+    def hook(session):
+        with Session(bind=session.bind) as other, ThreadPoolExecutor() as requests:
+            other.execute(text("INSERT INTO seen VALUES (1)"))
+            if listener.status.place == 0:
+                requests.submit(listener.reached, 0).result(PATIENCE)
+            other.commit()
+
+    def handle(event, _):
+        return STOP if event.number == 2 else None
+
+    engine = sqlalchemy.create_engine(
+        "sqlite://", poolclass=sqlalchemy.StaticPool, connect_args={"check_same_thread": False}
+    )
+    with engine.begin() as db:
+        db.execute(text("CREATE TABLE seen (n int)"))
+    sessions = sessionmaker(engine)
+    sqlalchemy.event.listen(sessions, "after_commit", hook)
+    with blocking.open_connection(settings) as conn:
+        listener = blocking.Listener(conn, "people", handle, checkpoints=SqlAlchemyCheckpoints(sessions))
+        conn.append("people", new_events(3))
+        with blocking.fail_after(PATIENCE):
+            listener.run()
+    with engine.connect() as db:
+        assert db.scalar(text("SELECT count(*) FROM seen")) == 2
+    engine.dispose()
