@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import trio
 
-from trio_extreme import ALL, Filter, Handlers
+from trio_extreme import ALL, Filter, Handlers, ReadModelVersion
 
 CHANGES = ("cents", "revenue", "gifts", "log", "refunds")
 """A changed handler, a new model with its table, a wider filter, another stream, and a new handler that fails."""
@@ -43,7 +43,15 @@ class Release:
     """The code after some changes."""
 
     changes: tuple[str, ...]
-    schema: str
+    number: str
+
+    @property
+    def version(self) -> ReadModelVersion:
+        return ReadModelVersion("reports", self.number)
+
+    @property
+    def schema(self) -> str:
+        return self.version.schema
 
     @property
     def tables(self) -> list[str]:

@@ -1,4 +1,4 @@
-"""With a schema for each version and `catch_up`, no history of deploys has wrong or incomplete tables."""
+"""With `ReadModelVersion` and `catch_up`, no history of deploys has wrong or incomplete tables."""
 
 from functools import partial
 from unittest.mock import AsyncMock
@@ -31,7 +31,7 @@ async def test_without_catch_up_a_replica_serves_incomplete_tables(dsn, monkeypa
     assert "incomplete" in (await simulate_versions(16, dsn)).problems
 
 
-async def test_with_one_shared_schema_the_tables_are_wrong(dsn, monkeypatch):
-    monkeypatch.setattr(versions, "make_release", partial(Release, schema="reports"))
+async def test_with_a_forgotten_number_the_tables_are_wrong(dsn, monkeypatch):
+    monkeypatch.setattr(versions, "make_release", partial(Release, number="1"))
     # This history changes a handler, but not the stream, which the listener would refuse.
     assert "wrong" in (await simulate_versions(13, dsn)).problems

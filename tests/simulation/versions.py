@@ -4,7 +4,7 @@ Rule 1: a replica that serves has the rows of all events from before its start, 
 letters are excused only in a version that has been complete, because its other replicas then serve the same tables.
 Rule 2: no replica serves a row that its release would not compute, and in the end the tables equal a plain fold of the
 events, or the history is "wrong".
-Rule 3: every replica starts, and the manual's SQL drops no version that one runs. Otherwise the simulation raises.
+Rule 3: every replica starts, and `versions drop` drops no version that one runs. Otherwise the simulation raises.
 
 PostgreSQL needs the real clock, so a seed fixes the plan, but not the timing.
 """
@@ -15,14 +15,22 @@ from collections import Counter
 from random import Random
 from uuid import uuid4
 
-import psycopg
 import trio
 
-from tests.documents.versioned import sql_to_drop
 from tests.simulation.releases import CHANGES, REPAIR, Release, Row, Written
 from tests.support.postgres import query
-from trio_extreme import Connection, DeadLetter, Listener, NewEvent, PostgresCheckpoints, open_connection, run_listeners
+from trio_extreme import (
+    CheckpointError,
+    Connection,
+    DeadLetter,
+    Listener,
+    NewEvent,
+    PostgresCheckpoints,
+    open_connection,
+    run_listeners,
+)
 from trio_extreme.embedded import Node, open_node
+from trio_extreme.listeners.service.versions import drop_version
 
 STREAMS = ("order-1", "order-2", "order-3", "order-4", "gift-1")
 
@@ -83,7 +91,7 @@ class Replica:
         return Listener(
             conn,
             handle=release.make_handlers(),
-            checkpoints=PostgresCheckpoints(self._get_dsn, schema=release.schema, setup=release.setup, pool_size=2),
+            checkpoints=PostgresCheckpoints(self._get_dsn, version=release.version, setup=release.setup, pool_size=2),
             name="reports",
             standby=True,
             on_error=DeadLetter(),
@@ -94,7 +102,7 @@ class Replica:
     def _get_dsn(self) -> str:
         if self._has_crashed:
             raise OSError
-        return f"{self._history.dsn}?options=-csearch_path%3D{self.release.schema}&application_name={self._id}"
+        return f"{self._history.dsn}?application_name={self._id}"
 
 
 class History:
@@ -248,11 +256,15 @@ class History:
             await self._stop(old[0])
 
     async def _drop_versions(self) -> None:
-        """Try to drop every version. Only the statement itself protects those that run."""
+        """Try to drop every version. Only the command's own checks protect those that run."""
         for schema in sorted(self._schemas):
             try:
-                await self.query(sql_to_drop(schema))
-            except (psycopg.errors.RaiseException, psycopg.errors.LockNotAvailable):
+                obstacle = await drop_version(PostgresCheckpoints(self.dsn, schema=schema))
+            except CheckpointError as error:
+                if "lock timeout" not in str(error):
+                    raise
+                obstacle = error
+            if obstacle is not None:
                 self.story.append("refused drop")
             else:
                 self.story.append("drop")
@@ -286,7 +298,7 @@ class History:
 
 
 def make_release(changes: tuple[str, ...]) -> Release:
-    return Release(changes, f"reports_v{len(changes)}")
+    return Release(changes, str(len(changes)))
 
 
 async def simulate_versions(seed: int, dsn: str) -> History:
