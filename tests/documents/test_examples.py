@@ -36,6 +36,7 @@ BLOCK = re.compile(r"^```(python|text|toml)\n(.*?)^```$", re.DOTALL | re.MULTILI
 TEMPLATE = BLOCK.search((ROOT / "docs/index.md").read_text("utf-8"))[2]
 PLACEHOLDER = "await conn.ping()  # the example goes here"
 MINUTE = 60
+NEED_SERVICES = ("asyncio", "changes", "version-details")
 
 
 def examples_of(page):
@@ -136,18 +137,20 @@ def test_the_programs_of_a_page_print_the_output_it_shows(page, folder, capsys, 
 
 @pytest.mark.parametrize(
     "page",
-    # test_web_services.py runs those of asyncio.md, which need PostgreSQL or pytest-asyncio.
+    # test_web_services.py and test_versions.py run the others, which need PostgreSQL or pytest-asyncio.
     [
         page
         for page in PAGES
-        if "\ndef test_" in page.read_text("utf-8").replace("async ", "") and page.stem != "asyncio"
+        if "\ndef test_" in page.read_text("utf-8").replace("async ", "") and page.stem not in NEED_SERVICES
     ],
     ids=lambda page: page.stem,
 )
 def test_the_tests_of_a_page_pass(page, folder):
     for kind, source, name in examples_of(page):
         (folder / ("pyproject.toml" if kind == "toml" else name)).write_text(source, "utf-8")
-    assert pytest.main(["-q", "-p", "no:cacheprovider", "-p", "no:xdist"]) == 0
+    # The second run finds whatever the first has left.
+    for _ in range(2):
+        assert pytest.main(["-q", "-p", "no:cacheprovider", "-p", "no:xdist"]) == 0
 
 
 def with_faces(page):
@@ -170,7 +173,9 @@ def with_postgres(page):
 
 
 def test_each_program_with_postgres_has_a_test_below():
-    assert {page.stem: len(with_postgres(page)) for page in PAGES if with_postgres(page)} == {"read-models": 2}
+    # test_versions.py runs that of changes.md.
+    tested = {"read-models": 2, "changes": 1}
+    assert {page.stem: len(with_postgres(page)) for page in PAGES if with_postgres(page)} == tested
 
 
 @pytest.mark.postgres

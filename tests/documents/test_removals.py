@@ -1,4 +1,4 @@
-"""Dropping, renaming and retiring as docs/operations/changes.md says, with existing rows and two replicas."""
+"""Renaming and retiring as docs/operations/changes.md says, and dropping with the SQL of 0.9.0, with two replicas."""
 
 from contextlib import asynccontextmanager
 

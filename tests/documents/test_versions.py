@@ -1,34 +1,54 @@
-"""The programs of docs/operations/changes.md, through deploys and rollbacks. The tables must equal the events."""
+"""The services of docs/operations/changes.md, through deploys and rollbacks. The tables must equal the events."""
 
 import asyncio
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+import re
+import shlex
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, asynccontextmanager
+from itertools import count
 from textwrap import indent
 from types import ModuleType
-from urllib.parse import urlsplit
 
-import psycopg
 import pytest
 import trio
 
 from tests.checkpoints.models import SqliteModel
-from tests.documents.versioned import VERSION, block_with, edited, run_command, sql_to_drop
-from tests.examples.processes import TIMEOUT, running, serving
-from tests.support.postgres import PASSWORD, dsn, pgbouncer, postgres, query
-from trio_extreme import NewEvent, blocking
+from tests.cli import shell
+from tests.documents.pages import find_page
+from tests.documents.test_examples import examples_of
+from tests.documents.versioned import (
+    DJANGO,
+    NUMBER,
+    PSYCOPG,
+    SQLALCHEMY,
+    STORE,
+    Release,
+    block_with,
+    detail_with,
+    edited,
+    run_command,
+)
+from tests.examples.processes import TIMEOUT
+from tests.faces.using import wait_until
+from tests.support.postgres import dsn, find_programs, pgbouncer, postgres, query
+from tests.support.versions import ITEMS, add_role, shop
+from trio_extreme import NewEvent
+from trio_extreme.testing import serve_event_store
 
-__all__ = ["dsn", "pgbouncer", "postgres"]
+__all__ = ["add_role", "dsn", "pgbouncer", "postgres", "shop"]
 
 pytestmark = pytest.mark.postgres
 
-PROGRAM = block_with("FastAPI(", "python")
-STORE = "store = PostgresCheckpoints(DSN, schema=SCHEMA, setup=SETUP)\n"
-SEARCH_PATH = ', options=f"-csearch_path={SCHEMA}"'
-
 UPPER_CASE = ('["item"]', '["item"].upper()')
 TYPO = ('["item"]', '["iten"]')
-HANGING = ("    db.defer(", "    await asyncio.Event().wait()\n    db.defer(")
+HANGING = ("    db.defer(", "    await __import__('asyncio').Event().wait()\n    db.defer(")
 NO_LOGGING = ("logging.basicConfig(level=logging.INFO)", "")
 NO_GRACE = ("start_timeout=30", "start_timeout=30, grace=0")
+ASYNCPG = ("postgresql+psycopg", "postgresql+asyncpg")
+
+(CONFTEST,) = [source for kind, source, _ in examples_of(find_page("asyncio")) if kind == "conftest"]
 
 
 @pytest.fixture(autouse=True)
@@ -39,316 +59,394 @@ def _environment(monkeypatch, event_store_server, dsn, tmp_path):
 
 
 @pytest.fixture
-def order(event_store_server):
-    """A function that appends orders."""
-
-    def append(many, item="tea", stream="orders-ana"):
-        conn.append(stream, [NewEvent.json("OrderPlaced", {"item": item}) for _ in range(many)])
-
-    with blocking.open_connection(event_store_server.settings) as conn:
-        yield append
+def release(tmp_path, dsn):
+    """A function that saves a release of a service."""
+    folders = (tmp_path / f"release{number}" for number in count())
+    return lambda *args, dsn=dsn, **options: Release(next(folders), *args, dsn=dsn, **options)
 
 
-def load(version, *changes):
-    """Return a release of the program as a module."""
-    module = ModuleType("reports")
-    exec(edited(PROGRAM, (VERSION, version), NO_LOGGING, *changes), vars(module))  # noqa: S102 - our own guide
+def drop(dsn, *schemas):
+    return shell.run("versions drop --yes --postgres", dsn, *schemas)
+
+
+# --- in processes of their own
+
+
+@pytest.mark.parametrize(
+    ("files", "changes", "is_pooled"),
+    [
+        pytest.param(PSYCOPG, [], False, id="psycopg"),
+        pytest.param(DJANGO, [], False, id="django"),
+        pytest.param(SQLALCHEMY, [], True, id="sqlalchemy-pgbouncer", marks=pytest.mark.long),
+        pytest.param(SQLALCHEMY, [ASYNCPG], False, id="asyncpg", marks=pytest.mark.long),
+        pytest.param(DJANGO, [], True, id="django-pgbouncer", marks=pytest.mark.long),
+    ],
+)
+def test_a_deploy_a_rollback_and_a_drop(release, shop, add_role, pgbouncer, files, changes, is_pooled):
+    dsn = pgbouncer("session", default_pool_size=60) if is_pooled else add_role("service", is_service=True)
+    old = release(files, NUMBER, *changes, dsn=dsn)
+    if files is SQLALCHEMY:
+        old.paste_checksum()
+    new = release(files, NUMBER, *changes, dsn=dsn)
+    new.edit(UPPER_CASE)
+    shop.order(30)
+    old.build()
+    with ExitStack() as serving_old:
+        assert serving_old.enter_context(old.replica())() == shop.fold()
+
+        code, log = new.try_build()
+        assert (code, shop.schemas()) == (1, [old.schema])
+        number, checksum = re.search(r'raise the number to "(\w+)".* write checksum="(\w+)"', log).groups()
+        new.edit((NUMBER, number))
+        new.paste_checksum(checksum).build()
+        shop.order(30)
+        with new.replica() as ask_new:
+            assert ask_new() == shop.fold(str.upper)
+            serving_old.close()
+            shop.order(30)
+            with old.replica() as ask_old:
+                assert ask_old() == shop.fold()
+                wait_until(lambda: len(old.receipts + new.receipts) >= len(shop.orders))
+                assert drop(dsn, old.schema).code == 1
+    assert trio.run(run_command, "drop", dsn, "--yes") == 0
+    assert shop.schemas() == [f"reports_v{number}"]
+    receipts = old.receipts + new.receipts
+    assert len(receipts) == len(set(receipts)) == len(shop.orders)
+    assert "WARNING" not in old.log + new.log
+
+
+def test_forked_workers_of_django_get_their_own_rows(release, shop):
+    shop.order(20)
+    with release(DJANGO, "1").build().replica() as ask, ThreadPoolExecutor(4) as threads:
+        answers = threads.map(lambda item: [ask(f"/sales/{item}") for _ in range(25)], ITEMS)
+        assert list(answers) == [[{item: shop.fold()[item]}] * 25 for item in ITEMS]
+
+
+@pytest.mark.parametrize("files", [PSYCOPG, pytest.param(DJANGO, marks=pytest.mark.long)], ids=["psycopg", "django"])
+def test_dead_letters_fail_the_release_step(release, shop, files):
+    shop.order(1)
+    code, log = release(files, "2", TYPO).paste_checksum().try_build()
+    assert (code, log.strip().endswith("reports_v2 has dead letters")) == (1, True)
+
+
+@pytest.mark.parametrize(
+    ("files", "test"),
+    [(PSYCOPG, block_with("def test_", "python")), (SQLALCHEMY, detail_with("Session() as db"))],
+    ids=["psycopg", "sqlalchemy"],
+)
+def test_the_tests_pass_twice_and_notice_an_edit(release, shop, files, test):
+    service = release(files, NUMBER)
+    service.save({"conftest.py": CONFTEST, "test_reports.py": test})
+    for _ in range(2):
+        code, log = service.run("pytest", "-p", "no:cacheprovider")
+        assert code == 0, log
+    service.edit(UPPER_CASE)
+    code, log = service.run("pytest", "-p", "no:cacheprovider")
+    assert (code, f"{test.count('def test_')} failed" in log) == (1, True)
+    assert (shop.schemas(), shop.objects_in_public()) == ([], [])
+
+
+@pytest.mark.parametrize("has_version", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_the_unit_test_for_django_passes_twice(release, shop, monkeypatch, has_version):
+    monkeypatch.setenv("TRIO_EXTREME_URL", "esdb://127.0.0.1:1?tls=false")
+    service = release(DJANGO, "1")
+    service.save({"reports/tests.py": detail_with("setUpModule")})
+    if not has_version:
+        service.save({"reports/models.py": DJANGO["reports/models.py"].partition("    class Meta")[0]})
+        service.edit(("version=VERSION, setup=[Sale]", ""), ("def setUpModule", "def omitted"))
+    for _ in range(2):
+        code, log = service.run("django", "test")
+        assert (code, "Ran 1 test" in log) == (0, True), log
+    assert shop.schemas() == []
+
+
+@pytest.mark.long
+def test_gunicorn_without_its_listener_logs_a_limited_wait_and_serves_stale_answers(release, shop):
+    shop.order(3)
+    service = release(DJANGO, "1").build()
+    stale = shop.fold()
+    shop.order(1)
+    limited = "\nfrom trio_extreme import blocking\nwith blocking.move_on_after(15):\n    listener.catch_up()"
+    service.edit(("\nlistener.catch_up()", limited))
+    with service.serve_web() as (web, client):
+        assert dict(client.get("/sales").json()) == stale
+        assert "catch_up() has waited" in web.log
+
+
+@pytest.mark.long
+def test_the_migrations_of_django_leave_the_tables_of_earlier_releases_alone(release, shop):
+    def migrate():
+        assert service.run("django", "makemigrations", "reports")[0] == service.run("django", "migrate")[0] == 0
+
+    service = release(DJANGO, "0")
+    service.save({"reports/models.py": DJANGO["reports/models.py"].partition("    class Meta")[0]})
+    migrate()
+    shop.query("INSERT INTO reports_sale (item) VALUES ('tea')")
+    shop.order(1)
+    for number in "12":
+        service.save({"reports/models.py": edited(DJANGO["reports/models.py"], (NUMBER, number))})
+        migrate()
+        service.build()
+    for table in ["reports_sale", "reports_v1.sales", "reports_v2.sales"]:
+        assert shop.query(f"TABLE {table}") == [(1, "tea")]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_constraint", [False, True])
+def test_only_without_a_constraint_can_a_customer_of_an_idle_version_be_deleted(release, shop, has_constraint):
+    (key,) = re.findall(r"`(models\.ForeignKey.*?)`", find_page("changes").read_text("utf-8"))
+    if has_constraint:
+        key = "models.ForeignKey(Customer, models.CASCADE)"
+    changes = [
+        (
+            "class Sale(models.Model):\n",
+            f"class Customer(models.Model): ...\nclass Sale(models.Model):\n    by = {key}\n",
+        ),
+        ("create(item=", "create(by_id=1, item="),
+    ]
+    old, new = (release(DJANGO, number, *changes).paste_checksum() for number in "12")
+    assert old.run("django", "makemigrations", "reports")[0] == old.run("django", "migrate")[0] == 0
+    shop.query("INSERT INTO reports_customer VALUES (1)")
+    shop.order(1)
+    old.build()
+    new.build()
+    _, log = new.run("django", "shell", "-c", "from reports.models import Customer; Customer.objects.all().delete()")
+    assert shop.query("TABLE reports_customer") == [(1,)] * has_constraint, log
+
+
+# --- in this process
+
+
+def load(number, *changes, files=PSYCOPG):
+    """Return the module `web` of a release."""
+    sources = edited("\0".join(files.values()), (NUMBER, number), NO_LOGGING, *changes).split("\0")
+    with pytest.MonkeyPatch.context() as patch:
+        for name, source in zip(files, sources, strict=True):
+            module = ModuleType(name.removesuffix(".py"))
+            patch.setitem(sys.modules, module.__name__, module)
+            exec(source, vars(module))  # noqa: S102 - our own guide
     return module
 
 
 @asynccontextmanager
-async def replica(version, *changes):
+async def replica(number, *changes, **options):
     """Yield a release at the moment when it would begin to serve."""
-    module = load(version, *changes)
-    async with AsyncExitStack() as stack:
-        if hasattr(module, "engine"):
-            stack.push_async_callback(module.engine.dispose)
-            await module.create_tables()
-        async with module.lifespan(module.app):
-            yield module
+    web = load(number, *changes, **options)
+    async with web.lifespan(web.app):
+        yield web
 
 
 def run(coroutine):
     return asyncio.run(asyncio.wait_for(coroutine, TIMEOUT))
 
 
-def finish(folder, *arguments):
-    """Run a module to its end, and return the exit code with the last line of the output."""
-    with running(folder, {}, *arguments) as program:
-        return program.process.wait(TIMEOUT), program.log.strip().rpartition("\n")[2]
-
-
-def save(folder, files):
-    for name, source in files.items():
-        (folder / name).parent.mkdir(parents=True, exist_ok=True)
-        (folder / name).write_text(source, "utf-8")
-    return folder
-
-
-def test_the_service_is_deployed_and_rolled_back_under_uvicorn(tmp_path, order, dsn):
-    def release(version, *changes):
-        return save(tmp_path / version, {"reports.py": edited(PROGRAM, (VERSION, version), *changes)})
-
-    def serve(folder):
-        return serving(folder, {}, "uvicorn", "reports:app", "--fd", "{fd}")
-
-    order(600)
-    with serve(release("1")) as (old, to_old):
-        assert to_old.get("/sales").json() == [["tea", 600]]
-        assert finish(release("2", TYPO), "reports") == (1, "reports_v2 has dead letters")
-        assert finish(release("3", UPPER_CASE), "reports")[0] == 0
-        assert query(dsn, "TABLE reports_v3.sales") == [("TEA", 600)]
-        order(600)
-        with serve(tmp_path / "3") as (_, to_new):
-            assert to_new.get("/sales").json() == [["TEA", 1200]]
-            old.terminate()
-            order(600)
-            with serve(tmp_path / "1") as (_, to_rolled_back):
-                assert to_rolled_back.get("/sales").json() == [["tea", 1800]]
-
-
-def test_a_new_column_is_filled_while_the_old_version_serves(order):
+def test_a_new_column_is_filled_while_the_old_version_serves(shop):
     column = [("many INTEGER", "many INTEGER, buyer TEXT"), ("%s, 1", "%s, 1, %s"), ('"]])', '"], event.stream])')]
 
     async def main():
         async with replica("1") as old, replica("2", *column) as new:
-            assert (old.sales(), new.sales()) == ([("tea", 3)], [("tea", 3, "orders-ana")])
+            assert (old.sales(), new.sales()) == ([("tea", 1)], [("tea", 1, "orders-0")])
 
-    order(3)
+    shop.order(1)
     run(main())
 
 
-def test_a_dead_letter_fails_the_release_step_but_locks_no_replica_out(order):
+def test_a_dead_letter_fails_the_release_step_but_locks_no_replica_out(shop):
     async def main():
         assert len(await load("1").build()) == 1
         async with replica("1") as restarted:
-            assert restarted.sales() == [("tea", 3)]
+            assert dict(restarted.sales()) == shop.fold()
             await restarted.listener.discard_dead_letters(await restarted.listener.dead_letters())
             assert await load("1").build() == []
         assert len(await load("2").build()) == 1
 
-    order(1, None, "orders-ben")
-    order(3)
+    shop.conn.append("orders-ben", NewEvent.json("OrderPlaced", {"item": None}))
+    shop.order(3)
     run(main())
 
 
-def test_a_release_step_with_a_full_queue_fails(order, monkeypatch):
+def test_a_release_step_with_a_full_queue_fails(shop, monkeypatch):
     monkeypatch.setattr("trio_extreme.listeners.dead_letters.monitor.MAX_ENTRIES", 2)
-    order(5)
+    shop.order(5)
     with pytest.raises(TimeoutError):
         asyncio.run(load("1", TYPO, NO_GRACE, ("3600", "1"), ("batch=500", "batch=1")).build())
 
 
-def test_a_replica_with_a_limited_wait_serves_stale_answers(order):
-    limited = indent(edited(block_with("wait_for"), ("60", "0.1")), " " * 8)
+def test_a_replica_with_a_limited_wait_serves_stale_answers(shop):
+    limited = indent(edited(detail_with("wait_for"), ("60", "0.1")), " " * 8)
     change = ("        await listener.catch_up()\n        yield", f"{limited}        yield")
 
     async def main():
         async with replica("1", HANGING, NO_GRACE, change) as stalled:
-            assert (stalled.app.state.running.is_ready, stalled.sales()) == (True, [("tea", 3)])
+            assert (stalled.app.state.running.is_ready, stalled.sales()) == (True, [("tea", 1)])
 
-    order(3)
+    shop.order(1)
     run(load("1").build())
-    order(1)
+    shop.order(1)
     run(main())
 
 
-async def check_deploy_and_rollback(order, rows_of, *changes):
-    await asyncio.to_thread(order, 3)
+async def check_deploy_and_rollback(shop, rows_of, *changes):
+    await asyncio.to_thread(shop.order, 3)
     async with replica("1", *changes), replica("1", *changes), replica("2", *changes, UPPER_CASE):
-        assert (rows_of("1"), rows_of("2")) == ([("tea", 3)], [("TEA", 3)])
-    await asyncio.to_thread(order, 2)
+        assert (rows_of("1"), rows_of("2")) == (shop.fold(), shop.fold(str.upper))
+    await asyncio.to_thread(shop.order, 2)
     async with replica("2", *changes, UPPER_CASE), replica("1", *changes):
-        assert (rows_of("1"), rows_of("2")) == ([("tea", 5)], [("TEA", 5)])
+        assert (rows_of("1"), rows_of("2")) == (shop.fold(), shop.fold(str.upper))
 
 
-def test_the_form_for_sqlite(order, tmp_path):
-    def rows_of(version):
-        return SqliteModel(tmp_path / f"reports_v{version}.db").query("SELECT * FROM sales")
+def test_the_form_for_sqlite(shop, tmp_path):
+    def rows_of(number):
+        return dict(SqliteModel(tmp_path / f"reports_v{number}.db").query("SELECT * FROM sales"))
 
-    run(check_deploy_and_rollback(order, rows_of, (STORE, block_with("SqliteCheckpoints")), ("%s", "?")))
-
-
-def test_the_form_for_sqlalchemy_leaves_an_older_table_alone(order, dsn):
-    def rows_of(version):
-        return query(dsn, f"SELECT item, count(*) FROM reports_v{version}.sales GROUP BY item")  # noqa: S608 - ours
-
-    query(dsn, "CREATE TABLE sales (item TEXT)")
-    form = block_with("MetaData") + "table = sa.Table('sales', metadata, sa.Column('item', sa.Text))\n"
-    insert = (
-        'db.defer(COUNT, [event.json()["item"]])',
-        'await db.execute(table.insert(), {"item": event.json()["item"]})',
-    )
-    run(check_deploy_and_rollback(order, rows_of, (STORE, form), insert))
-    assert query(dsn, "TABLE sales") == []
+    run(check_deploy_and_rollback(shop, rows_of, (STORE, block_with("SqliteCheckpoints")), ("(%s, 1)", "(?, 1)")))
 
 
-def test_the_form_for_pgbouncer(order, pgbouncer, monkeypatch):
+def test_the_service_runs_behind_pgbouncer(shop, pgbouncer, monkeypatch):
     monkeypatch.setenv("DATABASE_URL", pgbouncer("session"))
-    with pytest.raises(psycopg.OperationalError, match="unsupported startup parameter"):
-        load("1").sales()
-    changes = [(SEARCH_PATH, ""), ('"SELECT * FROM sales"', 'f"SELECT * FROM {SCHEMA}.sales"')]
-    run(check_deploy_and_rollback(order, lambda version: load(version, *changes).sales(), *changes))
+    run(check_deploy_and_rollback(shop, lambda number: dict(load(number).sales())))
 
 
-def test_an_extension_in_its_own_schema_outlasts_a_version(order, dsn):
-    query(dsn, "CREATE SCHEMA extensions; CREATE EXTENSION citext SCHEMA extensions")
-    changes = [("path={SCHEMA}", "path={SCHEMA},extensions"), ("item TEXT", "item CITEXT")]
-    order(1)
-    order(1, "Tea")
-    for version in "12":
-        run(load(version, *changes).build())
-    query(dsn, sql_to_drop("reports_v1"))
+def test_a_change_to_one_model_does_not_rebuild_another(shop):
+    stock = edited(
+        PSYCOPG["reports.py"],
+        ('"reports"', '"stock"'),
+        (NUMBER, "7"),
+        ('conn = aio.open_connection(os.environ["TRIO_EXTREME_URL"])', "from reports import conn"),
+    )
+    web = edited(
+        PSYCOPG["web.py"],
+        ("import reports\n", "import reports\nimport stock\n"),
+        ("run_listeners(listener,", "run_listeners(listener, stock.listener,"),
+        ("await listener.catch_up()", "await listener.catch_up(); await stock.listener.catch_up()"),
+        ("await listener.dead_letters()", "await listener.dead_letters() + await stock.listener.dead_letters()"),
+    )
+    shop.order(3)
+    handled = []
+    for number in "12":
+        module = load(number, files={"reports.py": PSYCOPG["reports.py"], "stock.py": stock, "web.py": web})
+        assert run(module.build()) == []
+        handled.append((module.listener.status.handled, module.stock.listener.status.handled))
+    assert handled == [(3, 3), (3, 0)]
+    assert [dict(shop.query(f"TABLE {schema}.sales")) for schema in shop.schemas()] == [shop.fold()] * 3
+
+
+def test_a_dashboard_follows_deploys_and_a_forgotten_step_freezes_it(shop, tmp_path):
+    def publish(number):
+        line = edited(block_with("psql", "sh"), ("$DATABASE_URL", shop.dsn), (NUMBER, number))
+        subprocess.run([find_programs() / "psql", *shlex.split(line)[1:]], check=True, capture_output=True)
+
+    def dashboard():
+        return dict(shop.query("TABLE dashboard"))
+
+    (tmp_path / "publish.sql").write_text(block_with("bi.sales", "sql"), "utf-8")
+    shop.order(3)
+    run(load("1").build())
+    publish("1")
+    shop.query("CREATE VIEW dashboard AS TABLE bi.sales")
+    for number, idle, rule, changes in [("2", "1", str.upper, [UPPER_CASE]), ("1", "2", str, [])]:
+        frozen = dashboard()
+        shop.order(3)
+        run(load(number, *changes).build())
+        assert dashboard() == frozen
+        listed = dict(shell.run("versions --postgres", shop.dsn).values("version", "used_by"))
+        assert listed == {f"reports_v{number}": [], f"reports_v{idle}": ["view bi.sales"]}
+        assert drop(shop.dsn, f"reports_v{idle}").code == 1
+        publish(number)
+        assert dashboard() == shop.fold(rule)
+    assert (drop(shop.dsn, "reports_v2").code, dashboard()) == (0, shop.fold())
+
+
+def test_a_developer_keeps_the_number_and_uses_a_fresh_database(shop, monkeypatch, request):
+    async def serve(*changes):
+        async with replica("1", *changes) as web:
+            return dict(web.sales())
+
+    request.addfinalizer(lambda: shop.query("DROP DATABASE IF EXISTS dev WITH (FORCE)"))
+    monkeypatch.setenv("DATABASE_URL", shop.dsn.rpartition("/")[0] + "/dev")
+    shop.order(3)
+    for rule, changes in [(str, []), (str.upper, [UPPER_CASE])]:
+        shop.query("DROP DATABASE IF EXISTS dev WITH (FORCE)")
+        shop.query("CREATE DATABASE dev")
+        assert run(serve(*changes)) == shop.fold(rule)
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        [("item TEXT", "item CITEXT"), ("COUNT = ", detail_with("extensions") + "COUNT = ")],
+        [("item TEXT", "item extensions.citext")],
+    ],
+    ids=["search path", "qualified"],
+)
+def test_an_extension_in_its_own_schema_outlasts_a_version(shop, changes):
+    shop.query("CREATE SCHEMA extensions; CREATE EXTENSION citext SCHEMA extensions")
+    for item in ["tea", "Tea"]:
+        shop.conn.append("orders-ana", NewEvent.json("OrderPlaced", {"item": item}))
+    for number in "12":
+        run(load(number, *changes).build())
+    assert drop(shop.dsn, "reports_v1").code == 0
     assert load("2", *changes).sales() == [("tea", 2)]
 
 
-def test_default_privileges_let_another_role_monitor_a_later_version(order, dsn, monkeypatch, request):
+def test_default_privileges_let_another_role_monitor_a_later_version(shop, add_role, monkeypatch):
     async def main():
         async with replica("1"):
-            as_monitor = dsn.replace("tester", "monitor")
-            assert query(as_monitor, "TABLE reports_v1.sales") == [("tea", 1)]
-            assert await asyncio.to_thread(trio.run, run_command, "doctor", as_monitor) == 0
+            assert query(monitor, "TABLE reports_v1.sales") == [("tea", 1)]
+            assert await asyncio.to_thread(trio.run, run_command, "doctor", monitor) == 0
 
-    query(dsn, f"CREATE USER shop PASSWORD '{PASSWORD}'; CREATE USER monitor PASSWORD '{PASSWORD}'")
-    request.addfinalizer(lambda: query(dsn, "DROP OWNED BY shop; DROP OWNED BY monitor; DROP ROLE shop, monitor"))
-    query(dsn, "GRANT CREATE ON DATABASE postgres TO shop")
-    monkeypatch.setenv("DATABASE_URL", dsn.replace("tester", "shop"))
-    query(dsn.replace("tester", "shop"), block_with("PRIVILEGES", "sql"))
-    order(1)
+    service = add_role("service", is_service=True)
+    monitor = add_role("monitor")
+    monkeypatch.setenv("DATABASE_URL", service)
+    query(service, detail_with("PRIVILEGES", "sql"))
+    shop.order(1)
     run(main())
 
 
-def test_a_service_without_a_schema_adopts_versions(order, dsn):
+def test_a_service_without_versions_adopts_them(shop, caplog):
     named = ('name="reports"', 'name="sales"')
-    unversioned = ["0", named, (SEARCH_PATH, ""), (" schema=SCHEMA,", "")]
+    unversioned = ["0", named, (" version=VERSION,", ""), ("FROM {VERSION.schema}.", "FROM ")]
 
     async def main():
         async with replica(*unversioned) as old, replica(*unversioned):
             assert await load("1", named).build() == []
-            assert old.sales() == [("tea", 3)]
-        await asyncio.to_thread(order, 2)
+            assert dict(old.sales()) == shop.fold()
+        await asyncio.to_thread(shop.order, 2)
         async with replica("1", named), replica("1", named) as new:
             async with replica(*unversioned) as rolled_back:
-                assert rolled_back.sales() == new.sales() == [("tea", 5)]
-            assert await asyncio.to_thread(trio.run, run_command, "remove", dsn, "--yes") == 0
-            query(dsn, "DROP TABLE sales")
-            await asyncio.to_thread(order, 1)
+                assert dict(rolled_back.sales()) == dict(new.sales()) == shop.fold()
+            assert await asyncio.to_thread(trio.run, run_command, "remove", shop.dsn, "--yes") == 0
+            shop.query("DROP TABLE sales")
+            await asyncio.to_thread(shop.order, 1)
             await new.listener.catch_up()
-            assert new.sales() == [("tea", 6)]
+            await new.mailer.catch_up()
+            assert dict(new.sales()) == shop.fold()
 
-    order(3)
+    caplog.set_level("INFO")
+    shop.order(3)
     run(main())
-    assert query(dsn, "TABLE trio_extreme_checkpoints") == []
+    assert shop.query("SELECT name FROM trio_extreme_checkpoints") == [("mailer",)]
+    assert caplog.text.count("receipt for") == len(shop.orders)
+    assert [record.levelname for record in caplog.records].count("WARNING") == 2
 
 
-# --- Django
-
-VIEWS = """
-from django.db.models import Count
-from django.http import JsonResponse
-from django.urls import path
-from reports.models import Sale
-
-urlpatterns = [path("sales", lambda _: JsonResponse(dict(Sale.objects.values_list("item").annotate(Count("id")))))]
-"""
-WSGI = "from django.core.wsgi import get_wsgi_application\napplication = get_wsgi_application()\n"
-
-
-@pytest.fixture
-def django_release(tmp_path, dsn, monkeypatch):
-    """A function that replaces the project's files with a release. The migrations stay."""
-    monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "settings")
-    # Two releases can have the same size and time, so that Python would use the first one's bytecode.
-    monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")
-    login = {
-        "NAME": "postgres",
-        "USER": "tester",
-        "PASSWORD": PASSWORD,
-        "HOST": "127.0.0.1",
-        "PORT": urlsplit(dsn).port,
-    }
-    settings = {
-        "ALLOWED_HOSTS": ["127.0.0.1"],
-        "DATABASES": {"default": {"ENGINE": "django.db.backends.postgresql", "OPTIONS": {"pool": True}, **login}},
-        "DEFAULT_AUTO_FIELD": "django.db.models.BigAutoField",
-        "INSTALLED_APPS": ["reports"],
-        "ROOT_URLCONF": "views",
-    }
-
-    def release(version, *changes):
-        files = {
-            "settings.py": "".join(f"{name} = {value!r}\n" for name, value in settings.items()),
-            "views.py": VIEWS,
-            "wsgi.py": WSGI + block_with("commands.listen import"),
-            "wsgi_and_wait.py": "import signal, wsgi\nprint('loaded', flush=True)\nsignal.pause()\n",
-            "reports/__init__.py": "",
-            "reports/models.py": edited(block_with("class Sale"), (VERSION, version)),
-            "reports/management/commands/listen.py": edited(block_with("class Command"), *changes),
-        }
-        return save(tmp_path, files)
-
-    return release
-
-
-@contextmanager
-def django_replica(folder):
-    """Yield the first answer of a replica."""
-    gunicorn = ["gunicorn", "--preload", "--workers=2", "--bind=fd://{fd}", "wsgi"]
-    with serving(folder, {}, *gunicorn) as (web, client), running(folder, {}, "django", "listen") as worker:
-        yield client.get("/sales").json()
-        assert (web.terminate(), worker.terminate()) == (0, 0)
-        assert "Traceback" not in web.log + worker.log
-
-
-def test_the_form_for_django_under_gunicorn(django_release, order, dsn):
-    order(300)
-    assert finish(django_release("1"), "django", "listen", "--build")[0] == 0
-    assert query(dsn, "SELECT count(*) FROM reports_v1.sales") == [(300,)]
-    assert query(dsn, "SELECT count(*) FROM pg_indexes WHERE indexdef LIKE '%sales USING btree (item)'") == [(1,)]
-    failed = finish(django_release("2", TYPO), "django", "listen", "--build")
-    assert failed == (1, "CommandError: reports_v2 has dead letters")
-    with django_replica(django_release("3", UPPER_CASE)) as answer:
-        assert answer == {"TEA": 300}
-        order(300)
-        with django_replica(django_release("1")) as after_rollback:
-            assert after_rollback == {"tea": 600}
-
-
-def test_gunicorn_forks_no_connection_of_the_pool(django_release, dsn):
-    """Workers that shared a connection would receive each other's rows."""
-    folder = django_release("1")
-    assert finish(folder, "django", "listen", "--build")[0] == 0
-    with running(folder, {"PGAPPNAME": "master"}, "wsgi_and_wait") as master:
-        master.until(lambda: "loaded" in master.log)
-        master.until(lambda: query(dsn, "SELECT FROM pg_stat_activity WHERE application_name = 'master'") == [])
-
-
-@pytest.mark.long
-def test_gunicorn_without_its_listener_logs_a_limited_wait_and_serves_stale_answers(django_release, order):
-    folder = django_release("1")
-    order(3)
-    assert finish(folder, "django", "listen", "--build")[0] == 0
-    order(1)
-    limited = "from trio_extreme import blocking\nwith blocking.move_on_after(15):\n    listener.catch_up()"
-    save(folder, {"wsgi.py": edited((folder / "wsgi.py").read_text("utf-8"), ("listener.catch_up()", limited))})
-    with serving(folder, {}, "gunicorn", "--preload", "--bind=fd://{fd}", "wsgi") as (web, client):
-        assert client.get("/sales").json() == {"tea": 3}
-        assert "catch_up() has waited" in web.log
-
-
-@pytest.mark.long
-def test_the_migrations_of_django_leave_the_tables_of_earlier_releases_alone(django_release, order, dsn):
-    def migrate():
-        assert finish(folder, "django", "makemigrations", "reports")[0] == finish(folder, "django", "migrate")[0] == 0
-
-    folder = django_release("0")
-    save(folder, {"reports/models.py": block_with("class Sale").partition("    class Meta")[0]})
-    migrate()
-    query(dsn, "INSERT INTO reports_sale (item) VALUES ('tea')")
-    order(1)
-    for version in "12":
-        django_release(version)
-        migrate()
-        assert finish(folder, "django", "listen", "--build")[0] == 0
-    for table in ["reports_sale", "reports_v1.sales", "reports_v2.sales"]:
-        assert query(dsn, f"TABLE {table}") == [(1, "tea")]
+def test_after_a_restore_a_version_that_is_ahead_is_dropped_and_built_again(
+    shop, monkeypatch, tmp_path, event_store_server
+):
+    shop.order(4)
+    run(load("1").build())
+    backup = tmp_path / "backup.jsonl"
+    backup.write_text(shell.run("export '$all' --url", event_store_server.connection_string).out, "utf-8")
+    restored = shop.fold()
+    shop.order(4)
+    run(load("2").build())
+    with serve_event_store() as target:
+        url = target.connection_string
+        assert shell.run("import --restore --url", url, backup).code == 0
+        result = shell.run("translate --versions reports_v --postgres", shop.dsn, backup, url, "reports")
+        assert [line["version"] for line in result.json_lines(1)] == ["reports_v1"]
+        assert drop(shop.dsn, "reports_v2").code == 0
+        monkeypatch.setenv("TRIO_EXTREME_URL", url)
+        for number in "12":
+            web = load(number)
+            assert (run(web.build()), dict(web.sales())) == ([], restored)

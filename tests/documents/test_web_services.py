@@ -9,7 +9,7 @@ import pytest
 
 from tests.documents.test_examples import PAGES, ROOT, examples_of, with_postgres
 from tests.examples.processes import TIMEOUT, running, serving, url_of
-from tests.support.postgres import dsn, postgres, silent_host
+from tests.support.postgres import dsn, postgres, query, silent_host
 from tests.support.systems import refusing_port
 from trio_extreme import NewEvent, blocking
 
@@ -110,9 +110,12 @@ SOON = ("start_timeout=30", "start_timeout=1")
 
 
 @pytest.mark.postgres
-def test_the_service_for_asyncio_is_started_by_one_test_after_another(tmp_path, dsn):
+def test_the_service_for_asyncio_is_started_by_one_test_after_another_in_each_run(tmp_path, dsn):
     save_service(tmp_path)
-    run_the_manuals_tests("test_web.py", tmp_path, {"DATABASE_URL": dsn})
+    for _ in range(2):
+        run_the_manuals_tests("test_web.py", tmp_path, {"DATABASE_URL": dsn})
+    assert query(dsn, "SELECT FROM pg_database WHERE starts_with(datname, 'test')") == []
+    assert query(dsn, "SELECT to_regclass('sales')") == [(None,)]
 
 
 @pytest.mark.postgres
@@ -122,11 +125,15 @@ def test_a_typo_in_a_handler_is_an_ordinary_failure_of_its_tests(tmp_path, dsn):
 
 
 @pytest.mark.postgres
-def test_without_its_database_the_service_ends_and_its_tests_fail(tmp_path, event_store_server):
+def test_without_its_database_the_service_ends_and_its_tests_fail(tmp_path, event_store_server, dsn):
     save_service(tmp_path, SOON)
     with refusing_port() as port:
         variables = {"DATABASE_URL": f"postgresql://shop@127.0.0.1:{port}/shop"}
-        run_the_manuals_tests("test_web.py", tmp_path, variables, "-x", code=1, outcome="waits for its database")
+        # The database goes away after `conftest.py` has created it.
+        with (tmp_path / "conftest.py").open("a", encoding="utf-8") as conftest:
+            conftest.write(f"    os.environ.update({variables!r})\n")
+        outcome = "waits for its database"
+        run_the_manuals_tests("test_web.py", tmp_path, {"DATABASE_URL": dsn}, "-x", code=1, outcome=outcome)
         variables["TRIO_EXTREME_URL"] = url_of(event_store_server)
         with running(tmp_path, variables, "uvicorn", "web:app", "--port", "0") as service:
             assert service.process.wait(TIMEOUT) != 0
@@ -166,4 +173,6 @@ def test_the_guide_and_the_example_leave_time_for_a_silent_host():
 
 @pytest.mark.long
 def test_the_tests_for_pytest_asyncio_pass(tmp_path):
-    run_the_manuals_tests("test_orders.py", tmp_path, {}, "-Werror", "-oasyncio_default_fixture_loop_scope=function")
+    options = ["-Werror", "-oasyncio_default_fixture_loop_scope=function"]
+    for _ in range(2):
+        run_the_manuals_tests("test_orders.py", tmp_path, {}, *options)

@@ -1,20 +1,39 @@
-"""The code of docs/operations/changes.md, for the tests that follow that page."""
+"""The code of docs/operations/changes.md and its reference page, and that of 0.9.0, for the tests that follow them."""
 
 import re
 import sys
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
 from textwrap import dedent
+from urllib.parse import urlsplit
 
 import trio
 
 from tests.checkpoints.models import blocks_of
 from tests.documents.pages import ROOT
+from tests.examples.processes import TIMEOUT, running, serving
+from tests.support.postgres import PASSWORD
+from trio_extreme import InvalidArgument, ReadModelVersion
 
-VERSION = "20270104_0930"
+NUMBER = "20270104_0930"
+
+_FORMER_BLOCKS = re.findall(
+    r"```\w+\n(.*?)```", Path(__file__).with_name("recipes_of_0_9.txt").read_text("utf-8"), re.DOTALL
+)
 
 
-def block_with(text, language="py"):
-    (block,) = [block for block in blocks_of("changes", language) if text in block]
+def block_with(text, language="py", page="changes"):
+    (block,) = [block for block in blocks_of(page, language) if text in block]
     return dedent(block)
+
+
+def detail_with(text, language="py"):
+    return block_with(text, language, "version-details")
+
+
+def former_block_with(text):
+    (block,) = [block for block in _FORMER_BLOCKS if text in block]
+    return block
 
 
 def edited(source, *changes):
@@ -26,11 +45,156 @@ def edited(source, *changes):
 
 
 def sql_to_drop(schema):
-    return edited(block_with("DROP SCHEMA", "sql"), ("reports_v1", schema))
+    """Return the statement with which 0.9.0 dropped a version."""
+    return edited(former_block_with("DROP SCHEMA"), ("reports_v1", schema))
 
 
 async def run_command(word, dsn, *more):
     """Run the page's command line that has this word, and return its exit code."""
-    _, *arguments = re.sub(r"postgresql://\S+", dsn, block_with(word, "sh")).split()
+    line = block_with(word, "sh").splitlines()[-1]
+    _, *arguments = re.sub(r"postgresql://\S+", dsn, line).split()
     command = [sys.executable, "-m", "trio_extreme", *arguments, *more]
     return (await trio.run_process(command, cwd=ROOT, check=False)).returncode
+
+
+# --- the files of the three services
+
+PSYCOPG = {"reports.py": block_with("SETUP = ", "python"), "web.py": block_with("FastAPI(", "python")}
+
+_SQL_PART = re.search(r"@handlers.*?\n\n\n", PSYCOPG["reports.py"], re.DOTALL)[0]
+STORE = "store = PostgresCheckpoints(DSN, version=VERSION, setup=SETUP)\n"
+_QUERY = re.search(r"def sales\(\):.*?\n\n\n", PSYCOPG["web.py"], re.DOTALL)[0]
+_ORM_QUERY = """async def sales():
+    async with reports.Session() as db:
+        rows = await db.execute(reports.sa.select(reports.Sale.item, reports.sa.func.count()).group_by("item"))
+        return list(map(tuple, rows))
+
+
+"""
+SQLALCHEMY = {
+    "reports.py": edited(PSYCOPG["reports.py"], (_SQL_PART, ""), (STORE, block_with("class ReadModel"))),
+    "web.py": edited(
+        PSYCOPG["web.py"],
+        (_QUERY, _ORM_QUERY),
+        ("PostgresCheckpoints(DSN)", "reports.SqlAlchemyCheckpoints(reports.Session)"),
+    ),
+}
+
+_VIEWS = """
+from django.db.models import Count
+from django.http import JsonResponse
+from django.urls import path
+from reports.models import Sale
+
+
+def sales(request, **where):
+    return JsonResponse(list(Sale.objects.filter(**where).values_list("item").annotate(Count("id"))), safe=False)
+
+
+urlpatterns = [path("sales", sales), path("sales/<item>", sales)]
+"""
+WSGI = "from django.core.wsgi import get_wsgi_application\napplication = get_wsgi_application()\n"
+DJANGO = {
+    "views.py": _VIEWS,
+    "wsgi.py": WSGI + block_with("reports.listener import listener"),
+    "reports/__init__.py": "",
+    "reports/models.py": block_with("class Sale(models"),
+    "reports/listener.py": block_with("setup=[Sale]"),
+    "reports/management/commands/listen.py": block_with("class Command"),
+}
+
+
+def django_settings(dsn, *, has_pool):
+    url = urlsplit(dsn)
+    login = {"NAME": "postgres", "USER": url.username, "PASSWORD": PASSWORD, "HOST": url.hostname, "PORT": url.port}
+    database = {"ENGINE": "django.db.backends.postgresql", "OPTIONS": {"pool": True} if has_pool else {}, **login}
+    settings = {
+        "ALLOWED_HOSTS": ["127.0.0.1"],
+        "DATABASES": {"default": database},
+        "DEFAULT_AUTO_FIELD": "django.db.models.BigAutoField",
+        "INSTALLED_APPS": ["reports"],
+        "ROOT_URLCONF": "views",
+    }
+    return "".join(f"{name} = {value!r}\n" for name, value in settings.items())
+
+
+class Release:
+    """The files of a service in a folder of their own, with a number and with changes."""
+
+    def __init__(self, folder, files, number, *changes, dsn, has_pool=True):
+        self.folder = folder
+        self.schema = f"reports_v{number}"
+        self._is_django = "wsgi.py" in files
+        # Two edits can leave the same size and time, so that Python would use the first one's bytecode.
+        self._variables = {"DATABASE_URL": dsn, "DJANGO_SETTINGS_MODULE": "settings", "PYTHONDONTWRITEBYTECODE": "1"}
+        self._programs = []
+        self.save({**files, "settings.py": django_settings(dsn, has_pool=has_pool)})
+        self.edit((NUMBER, number), *changes)
+
+    def save(self, files):
+        for name, source in files.items():
+            (self.folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.folder / name).write_text(source, "utf-8")
+
+    def edit(self, *changes):
+        for old, new in changes:
+            sources = {path: text for path in self.folder.rglob("*.py") if old in (text := path.read_text("utf-8"))}
+            assert sources, old
+            self.save({path: text.replace(old, new) for path, text in sources.items()})
+
+    def paste_checksum(self, checksum=None):
+        """Replace the stated checksum. By default, take the one that `check_sources` tells."""
+        if checksum is None:
+            listed = ["reports/models.py", "reports/listener.py"] if self._is_django else ["reports.py"]
+            try:
+                ReadModelVersion("any", "1").check_sources([self.folder / name for name in listed], "")
+            except InvalidArgument as error:
+                checksum = re.search(r'checksum="(\w+)"', str(error))[1]
+        sources = "".join(path.read_text("utf-8") for path in self.folder.rglob("*.py"))
+        self.edit((re.search(r'checksum="\w+"', sources)[0], f'checksum="{checksum}"'))
+        return self
+
+    def run(self, *arguments):
+        """Run a module to its end, and return the exit code with the output."""
+        with running(self.folder, self._variables, *arguments) as program:
+            self._programs.append(program)
+            return program.process.wait(TIMEOUT), program.log
+
+    def try_build(self):
+        return self.run("django", "listen", "--build") if self._is_django else self.run("web")
+
+    def build(self):
+        code, log = self.try_build()
+        assert code == 0, log
+        return self
+
+    @contextmanager
+    def serve_web(self):
+        """Start the web server of a replica, and yield it with a client."""
+        gunicorn = ["gunicorn", "--preload", "--workers=2", "--bind=fd://{fd}", "wsgi"]
+        command = gunicorn if self._is_django else ["uvicorn", "web:app", "--fd", "{fd}"]
+        with serving(self.folder, self._variables, *command) as (web, client):
+            self._programs.append(web)
+            yield web, client
+            web.terminate()
+
+    @contextmanager
+    def replica(self):
+        """Start a replica, and yield a function that returns its answer."""
+        with ExitStack() as stack:
+            if self._is_django:
+                worker = stack.enter_context(running(self.folder, self._variables, "django", "listen"))
+                self._programs.append(worker)
+            _, client = stack.enter_context(self.serve_web())
+            yield lambda path="/sales": dict(client.get(path).json())
+            assert not self._is_django or worker.terminate() == 0
+        assert "Traceback" not in self.log
+
+    @property
+    def log(self):
+        """What all its processes have written."""
+        return "".join(program.log for program in self._programs)
+
+    @property
+    def receipts(self):
+        return re.findall(r"receipt for (\S+)", self.log)
