@@ -135,6 +135,16 @@ def test_any_other_edit_is_noticed(save, old, new):
         VERSION.check_sources([save(CODE.replace(old, new))], checksum)
 
 
+def test_a_second_edit_within_a_minute_gets_another_number(save):
+    def told_number(current):
+        with pytest.raises(InvalidArgument, match="have changed") as raised:
+            ReadModelVersion("reports", current).check_sources([save(CODE)], "0f")
+        return re.search(r'number to "(\w+)"', str(raised.value))[1]
+
+    first = told_number("1")
+    assert told_number(first) > first
+
+
 def test_a_hundred_files_count_without_their_names_and_order(save):
     checksum = told_checksum([save(f"SELECT {number};\n", f"{number}.sql") for number in range(100)])
     moved = [save(f"SELECT {number};\r\n", f"moved{99 - number}.sql") for number in range(100)]
