@@ -42,6 +42,7 @@ from tests.released.write import (
     sizes_on,
     statements_on,
     store_snapshot,
+    versioned_store,
 )
 from tests.support.postgres import dsn, find_programs, postgres, query
 from trio_extreme import (
@@ -87,6 +88,7 @@ since_74bb5c2 = releases(but=["fffb429", "4c35b40"])
 after_37aee61 = releases(but=["fffb429", "4c35b40", "74bb5c2", "37aee61"])
 after_0630b88 = releases(but=["fffb429", "4c35b40", "74bb5c2", "37aee61", "0630b88"])
 after_565b63e = releases(but=COMMITS[: COMMITS.index("565b63e") + 1])
+after_466aedd = releases(but=COMMITS[: COMMITS.index("466aedd") + 1])
 
 
 @pytest.fixture
@@ -284,6 +286,17 @@ async def test_listeners_continue_from_postgres(restored_dsn, source):
     before = query(restored_dsn, "SELECT * FROM handled")
     assert await run_listeners(source, PostgresCheckpoints(restored_dsn)) == NOT_HANDLED
     assert sorted(query(restored_dsn, "SELECT * FROM handled")) == sorted(before + rows_of(NOT_HANDLED))
+
+
+@pytest.mark.postgres
+@after_466aedd
+@pytest.mark.parametrize("dump", ["version.sql"])
+async def test_a_version_continues_and_can_be_dropped(restored_dsn, source):
+    before = query(restored_dsn, "SELECT * FROM orders_v1.handled")
+    assert await run_listeners(source, versioned_store(restored_dsn)) == NOT_HANDLED
+    assert sorted(query(restored_dsn, "SELECT * FROM orders_v1.handled")) == sorted(before + rows_of(NOT_HANDLED))
+    await trio.run_process([*PROGRAM, "versions", "--postgres", restored_dsn, "drop", "--yes", "orders_v1"])
+    assert query(restored_dsn, "SELECT to_regnamespace('orders_v1')") == [(None,)]
 
 
 async def assert_partitions_continue(conn, dsn):

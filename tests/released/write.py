@@ -184,6 +184,18 @@ async def store_in_postgres(conn, folder):
     with running_postgres() as server:
         await run_listeners(conn, trio_extreme.PostgresCheckpoints(server.dsn, setup=SETUP))
         await dump(server, folder / "postgres.sql")
+    if hasattr(trio_extreme, "ReadModelVersion"):
+        await store_version(conn, folder)
+
+
+def versioned_store(dsn):
+    return trio_extreme.PostgresCheckpoints(dsn, version=trio_extreme.ReadModelVersion("orders", "1"), setup=SETUP)
+
+
+async def store_version(conn, folder):
+    with running_postgres() as server:
+        await run_listeners(conn, versioned_store(server.dsn))
+        await dump(server, folder / "version.sql")
 
 
 async def dump(server, path):
