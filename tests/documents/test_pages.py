@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import trio_extreme
-from tests.documents.pages import MANUAL, PAGES, ROOT, read_page
+from tests.documents.pages import MANUAL, PAGES, ROOT, find_page, read_page
 from trio_extreme import Acl, PersistentSettings, Settings, StreamMetadata, TrioExtremeError
 from trio_extreme.embedded import open_cluster, open_node
 from trio_extreme.embedded.versions import ALL_VERSIONS
@@ -84,8 +84,10 @@ def test_link_targets_exist(page):
 
 
 def anchors_of(page):
-    titles = re.findall(r"^#+ (.+)$", page.read_text("utf-8"), re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-") for title in titles}
+    text = page.read_text("utf-8")
+    titles = re.findall(r"^#+ (.+)$", text, re.MULTILINE)
+    explicit = set(re.findall(r'<a id="([\w-]+)">', text))
+    return explicit | {re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-") for title in titles}
 
 
 @pytest.mark.parametrize(
@@ -118,6 +120,16 @@ def test_the_index_links_to_every_page():
 def test_the_guides_and_operations_pages_have_fewer_than_39_000_words():
     """Say each thing once, and move rare cases to docs/reference/."""
     assert 0 < sum(len(page.read_text("utf-8").split()) for page in GUIDES) < 39_000
+
+
+def test_the_upgrade_guide_has_fewer_than_2_000_words():
+    """Move the rows for older releases to docs/upgrading-older.md."""
+    assert len(read_page("upgrading").split()) < 2_000
+
+
+def test_links_to_the_sections_that_have_left_the_upgrade_guide_still_work():
+    moved = {anchor for anchor in anchors_of(find_page("upgrading-older")) if not anchor.startswith("upgrading")}
+    assert moved <= anchors_of(find_page("upgrading"))
 
 
 @pytest.mark.parametrize("word", ["retire", "rename", "reminder", "timer", "GDPR", "backfill", "snapshot"])
