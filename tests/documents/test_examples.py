@@ -135,22 +135,29 @@ def test_the_programs_of_a_page_print_the_output_it_shows(page, folder, capsys, 
             assert capsys.readouterr().out == source
 
 
+def shown_tests(page):
+    return re.findall(r"def (test_\w+)", page.read_text("utf-8"))
+
+
 @pytest.mark.parametrize(
     "page",
     # test_web_services.py and test_versions.py run the others, which need PostgreSQL or pytest-asyncio.
-    [
-        page
-        for page in PAGES
-        if "\ndef test_" in page.read_text("utf-8").replace("async ", "") and page.stem not in NEED_SERVICES
-    ],
+    [page for page in PAGES if shown_tests(page) and page.stem not in NEED_SERVICES],
     ids=lambda page: page.stem,
 )
-def test_the_tests_of_a_page_pass(page, folder):
+def test_the_tests_of_a_page_pass(page, folder, capsys):
     for kind, source, name in examples_of(page):
         (folder / ("pyproject.toml" if kind == "toml" else name)).write_text(source, "utf-8")
     # The second run finds whatever the first has left.
     for _ in range(2):
-        assert pytest.main(["-q", "-p", "no:cacheprovider", "-p", "no:xdist"]) == 0
+        assert pytest.main(["-q", "-rp", "--color=no", "-p", "no:cacheprovider", "-p", "no:xdist"]) == 0
+        assert set(re.findall(r"PASSED \S+::(\w+)", capsys.readouterr().out)) == set(shown_tests(page))
+
+
+def test_no_test_that_needs_a_service_is_forgotten():
+    """Run a new one twice on the same database, in test_web_services.py or test_versions.py, and then count it here."""
+    tested = {"asyncio": 4, "changes": 2, "version-details": 2}
+    assert {page.stem: len(shown_tests(page)) for page in PAGES if page.stem in NEED_SERVICES} == tested
 
 
 def with_faces(page):
