@@ -11,6 +11,7 @@ from sqlalchemy import NullPool, create_engine, text
 from tests.checkpoints.drivers import MYSQL_DRIVERS, inserting, replicas
 from tests.checkpoints.models import ROWS
 from tests.checkpoints.test_drivers import LIVE, OFFLINE, PARK, Shop, settings
+from tests.documents.upgrade_steps import code_in_step
 from tests.faces.using import wait_until
 from tests.support.postgres import PASSWORD
 from trio_extreme import CheckpointError, blocking
@@ -226,6 +227,41 @@ def test_an_older_table_that_ignores_case_is_reported(driver, start, shop, caplo
     (record,) = caplog.records
     assert record.levelno == logging.ERROR
     assert "listener 'Sales' uses the checkpoint 'sales'" in record.getMessage()
+
+
+@only("pymysql")
+def test_the_upgrade_step_separates_names_that_differ_in_case(driver, start, shop, settings, mariadb):
+    def run_until(name, last):
+        async def handle(event, db):
+            await driver.execute(db, f"INSERT INTO {tables[name]} VALUES ({event.number})")  # noqa: S608 - our own
+
+        replica = start(handle, name=name)
+        replica.until_at(last)
+        replica.stop()
+
+    def rebuild(name):
+        store = SqlAlchemyCheckpoints(create_engine(mariadb.url.replace("://", "+pymysql://"), poolclass=NullPool))
+        script = blocking.Listener(conn, "people", blocking.Handlers(), checkpoints=store, name=name)
+        script.rebuild(lambda db: db.execute(text(f"DELETE FROM {tables[name]}")))  # noqa: S608 - our own
+
+    def rows():
+        return [sorted(number for (number,) in shop.query(f"SELECT * FROM {table}")) for table in tables.values()]  # noqa: S608 - our own
+
+    tables = {"sales": "seen", "Sales": "other"}
+    shop.query("CREATE TABLE trio_extreme_checkpoints (name VARCHAR(255) PRIMARY KEY, checkpoint TEXT NOT NULL)")
+    shop.query("CREATE TABLE other (number INTEGER)")
+    for name, last in [("sales", 1), ("Sales", 3)]:
+        shop.append(2)
+        run_until(name, last)
+    assert rows() == [[0, 1], [2, 3]]
+    shop.query(*code_in_step("differ only in case"))
+    with blocking.open_connection(settings) as conn:
+        for name in tables:
+            rebuild(name)
+    shop.append(1)
+    for name in tables:
+        run_until(name, 4)
+    assert rows() == [[0, 1, 2, 3, 4]] * 2
 
 
 @only("pymysql")

@@ -1,0 +1,218 @@
+"""Follows the upgrade steps that name a command or an option, and checks the data afterwards.
+
+Other files follow these steps:
+
+- Export again: test_busy_exports.py.
+- Restore a backup that is cut off: test_backups_of_groups.py.
+- Run the commands that a cut-over lists: test_listed_steps.py.
+- Translate again: test_procedures.py and tests/copying/test_second_attempts.py.
+- Repeat a piped `copy`, `translate` or `doctor`: test_closed_pipes.py.
+- Scavenge a cluster again: test_erasing.py.
+"""
+
+from itertools import islice
+from uuid import uuid4
+
+import pytest
+
+from tests.cli.moving import settle
+from tests.cli.shell import numbered
+from tests.cli.test_listed_steps import use
+from tests.cli.test_translate_versions import shop, translate
+from tests.copying.helpers import read
+from tests.documents.upgrade_steps import code_in_step
+from tests.support.postgres import dsn, postgres
+from tests.support.versions import PATIENCE, catch_up
+from trio_extreme import ALL, AccessDenied, Credentials, Filter, NewEvent, PersistentSettings, StreamMetadata, blocking
+from trio_extreme.embedded import User
+
+__all__ = ["dsn", "postgres", "shop", "translate"]
+
+pytestmark = pytest.mark.slow
+
+USERS = {"guest": User("secret"), "clerk": User("secret", ("payroll",))}
+
+
+@pytest.fixture
+def server_options():
+    return {"version": "23.10"}
+
+
+@pytest.fixture
+def target(start_server):
+    return start_server(version="23.10")
+
+
+@pytest.fixture
+def migrate(admin, server, target):
+    """A function that runs a command with the addresses of both servers."""
+    return lambda line, *more: admin(line, server.admin_url, target.admin_url, *more)
+
+
+def data_of(server, stream):
+    return [int(event.data) for event in server.call(lambda conn: read(conn, stream))]
+
+
+@pytest.mark.postgres
+def test_a_repeated_translation_includes_the_versions(translate, shop, target):
+    def run_models():
+        for schema in schemas:
+            catch_up(shop.listener(shop.store_in(schema)))
+
+    schemas = ["public", "reports_v1", "reports_v2"]
+    run_models()
+    assert translate("reports").code == 0
+    (option,) = code_in_step("`translate --postgres`")
+    assert translate("reports", *option.split()).code == 0
+    with blocking.open_connection(target.admin_url) as shop.conn:
+        shop.order(10)
+        run_models()
+    assert [shop.count(schema) for schema in schemas] == [shop.fold()] * 3
+
+
+@pytest.mark.parametrize("server_options", [{"users": USERS}])
+def test_a_lost_acl_and_limit_are_set_again_and_hidden_events_stay_hidden(admin, server):
+    def read_as(user):
+        return server.call(lambda conn: conn.read_event("salaries", 3, credentials=Credentials(user, "secret"))).data
+
+    server.append("salaries", *numbered(4))
+    server.call(lambda conn: conn.update_metadata("salaries", truncate_before=2))
+    assert read_as("guest") == b"3"
+    assert admin(*code_in_step("`NaN`")).code == 0
+    with pytest.raises(AccessDenied):
+        read_as("guest")
+    assert (read_as("clerk"), data_of(server, "salaries")) == (b"3", [2, 3])
+    server.append("salaries", *numbered(6, 4))
+    assert data_of(server, "salaries") == [5, 6, 7, 8, 9]
+
+
+def test_deleted_events_that_set_metadata_has_revealed_are_hidden_again(server):
+    server.append("cart", *numbered(2))
+    server.delete("cart", hard=False)
+    server.append("cart", *numbered(1, 2))
+    server.call(lambda conn: conn.set_metadata("cart", StreamMetadata(max_count=9)))
+    assert data_of(server, "cart") == [0, 1, 2]
+    server.call(lambda conn: conn.update_metadata("cart", truncate_before=2))
+    assert data_of(server, "cart") == [2]
+
+
+def test_a_recreated_group_gets_the_events_that_its_old_filter_has_missed(event_store_server):
+    def ensure(*types):
+        conn.ensure_persistent(ALL, "mail", settings, filter=Filter.by_type(*types), update=True)
+
+    def receive(count):
+        with conn.subscribe_persistent(ALL, "mail") as group:
+            return [event.type for event in islice(group, count)]
+
+    with blocking.fail_after(PATIENCE), blocking.open_connection(event_store_server.connection_string) as conn:
+        settings = PersistentSettings(start_from=conn.append("orders", NewEvent("Opened")).position)
+        ensure("Placed")
+        ensure("Placed", "Paid")
+        conn.append("orders", [NewEvent("Paid"), NewEvent("Placed")])
+        assert receive(1) == ["Placed"]
+        conn.delete_persistent(ALL, "mail")
+        ensure("Placed", "Paid")
+        assert receive(2) == ["Paid", "Placed"]
+
+
+def test_a_repeated_scavenge_erases_although_its_output_is_closed(admin, server, broken_pipe):
+    async def data_in_log(conn):
+        return [event.data async for event in conn.read_all()]
+
+    server.append("profile-1", NewEvent("Named", b"Ana"))
+    server.delete("profile-1", hard=True)
+    assert b"Ana" in server.call(data_in_log)
+    assert admin("scavenge", stdout=broken_pipe).code == 0
+    assert b"Ana" not in server.call(data_in_log)
+
+
+def test_a_repeated_import_into_a_new_stream_has_the_events_that_share_an_id(admin, server):
+    shared = uuid4()
+    server.append("first", NewEvent("Paid", b"1", id=shared))
+    server.append("second", NewEvent("Paid", b"2", id=shared))
+    assert admin("import --stream merged", stdin=admin("export first second").out).code == 0
+    assert data_of(server, "merged") == [1, 2]
+
+
+def test_an_import_keeps_a_stream_that_the_source_has_deleted(admin, server, target):
+    server.append("cart", *numbered(2))
+    server.delete("cart", hard=False)
+    target.append("cart", *numbered(1, 7))
+    *_, option = code_in_step("`import` without `--restore`")
+    assert admin("import --url", target.admin_url, option, stdin=admin("export $all").out).code == 0
+    assert data_of(target, "cart") == [7]
+
+
+def test_an_incomplete_backup_is_restored_and_translated_on_purpose(admin, server, target, tmp_path):
+    server.append("orders", *numbered(3))
+    backup = tmp_path / "backup.jsonl"
+    backup.write_text(admin("export $all --exclude-system").out, "utf-8")
+    option, restore, translate = code_in_step("empty, truncated or edited")
+    admin(restore, backup, "--url", target.admin_url).assert_fails(1, "is incomplete")
+    assert admin(restore, backup, "--url", target.admin_url, option).code == 0
+    assert data_of(target, "orders") == [0, 1, 2]
+    assert admin(translate, backup, target.admin_url, "9@orders", option).values("checkpoint") == [("2@orders",)]
+
+
+def test_a_second_backup_is_complete_on_an_empty_server(admin, server, target, start_server):
+    def restore(to):
+        return admin("import --restore --url", to.admin_url, stdin=admin("export $all").out).code
+
+    server.append("orders", *numbered(4))
+    admin("meta set orders --max-count 1")
+    assert restore(target) == 0
+    admin("meta set orders --max-count none")
+    empty = start_server()
+    assert (restore(target), restore(empty), data_of(empty, "orders")) == (1, 0, [0, 1, 2, 3])
+
+
+def test_the_check_finds_events_that_a_merge_has_not_copied(admin, server, target, migrate):
+    server.append("orders", *numbered(2))
+    target.append("orders", *numbered(2, 7))
+    target.call(lambda conn: conn.update_metadata("orders", truncate_before=2))
+    differences = migrate(*code_in_step("You used `--merge`")).json_lines(1)
+    assert "orders" in [line["stream"] for line in differences]
+
+
+def test_a_second_source_is_merged(admin, server, target, migrate, start_server):
+    first = start_server(version="23.10")
+    first.append("people", *numbered(1))
+    assert admin("copy --cut-over", first.admin_url, target.admin_url).code == 0
+    server.append("orders", *numbered(2))
+    migrate("copy --cut-over").assert_fails(1, "another server")
+    assert migrate("copy --cut-over", *code_in_step("a second source")).code == 0
+    assert (data_of(target, "people"), data_of(target, "orders")) == ([0], [0, 1])
+
+
+def test_the_check_passes_once_a_cut_over_has_placed_the_groups(server, target, migrate):
+    server.append("orders", *numbered(2))
+    assert migrate("copy --cut-over").code == 0
+    server.call(lambda conn: conn.create_persistent("orders", "mail"))
+    assert migrate("copy --check").code == 1
+    option, _ = code_in_step("which also compare groups")
+    assert (migrate("copy", option).code, migrate("copy --check").code) == (0, 0)
+    assert [group.group for group in use(target, lambda _, admin: admin.groups())] == ["mail"]
+
+
+@pytest.mark.parametrize("is_followed", [False, True])
+def test_renumbering_avoids_placeholders(admin, server, target, migrate, is_followed):
+    async def types_in_log(conn):
+        return {event.type async for event in conn.read_all()}
+
+    server.append("orders", *numbered(4))
+    admin("meta set orders --truncate-before 2")
+    assert admin("scavenge").code == 0
+    placeholder, option, _ = code_in_step("writes hidden placeholders")
+    assert migrate("copy --cut-over", *[option] * is_followed).code == 0
+    assert (placeholder not in target.call(types_in_log), data_of(target, "orders")) == (is_followed, [2, 3])
+
+
+@pytest.mark.parametrize("server_options", [{"version": "23.10", "projections": True}])
+def test_emitted_streams_are_copied_on_request(server, target, migrate):
+    query = "fromStream('orders').when({Placed: (state, event) => { emit('invoices', 'Invoice', event.body); }})"
+    use(server, lambda _, admin: admin.create_projection("invoicing", query, emit=True))
+    server.append("orders", NewEvent.json("Placed", {"cents": 5}))
+    settle(server)
+    option, _ = code_in_step("A projection emits streams")
+    assert migrate("copy --cut-over", option).code == 0
+    assert [event.json() for event in target.call(lambda conn: read(conn, "invoices"))] == [{"cents": 5}]

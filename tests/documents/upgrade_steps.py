@@ -1,0 +1,13 @@
+"""Takes SQL, commands and options from the upgrade guides, so that a test runs what a reader would copy."""
+
+import re
+
+from tests.documents.pages import read_page
+
+
+def code_in_step(symptom):
+    """Return the code in "what to do" of the one row that has this text in "how to tell"."""
+    pages = read_page("upgrading") + read_page("upgrading-older")
+    rows = re.findall(r"^\| [^|]+ \| ([^|]+) \| ([^|]+) \|$", pages, re.MULTILINE)
+    (step,) = [step for how_to_tell, step in rows if symptom in how_to_tell]
+    return re.findall(r"`([^`]+)`", step)
