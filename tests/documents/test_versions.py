@@ -8,7 +8,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, asynccontextmanager
 from itertools import count
-from textwrap import indent
+from pathlib import Path
 from types import ModuleType
 
 import pytest
@@ -34,7 +34,7 @@ from tests.examples.processes import TIMEOUT
 from tests.faces.using import wait_until
 from tests.support.postgres import dsn, find_programs, pgbouncer, postgres, query
 from tests.support.versions import ITEMS, add_role, shop
-from trio_extreme import NewEvent
+from trio_extreme import NewEvent, blocking
 from trio_extreme.testing import serve_event_store
 
 __all__ = ["add_role", "dsn", "pgbouncer", "postgres", "shop"]
@@ -82,7 +82,7 @@ def drop(dsn, *schemas):
         pytest.param(DJANGO, [], True, id="django-pgbouncer", marks=pytest.mark.long),
     ],
 )
-def test_a_deploy_a_rollback_and_a_drop(release, shop, add_role, pgbouncer, files, changes, is_pooled):
+def test_a_deploy_a_rollback_and_a_drop(release, shop, add_role, pgbouncer, *, files, changes, is_pooled):
     dsn = pgbouncer("session", default_pool_size=60) if is_pooled else add_role("service", is_service=True)
     old = release(files, NUMBER, *changes, dsn=dsn)
     if files is SQLALCHEMY:
@@ -273,11 +273,11 @@ def test_a_release_step_with_a_full_queue_fails(shop, monkeypatch):
 
 
 def test_a_replica_with_a_limited_wait_serves_stale_answers(shop):
-    limited = indent(edited(detail_with("wait_for"), ("60", "0.1")), " " * 8)
-    change = ("        await listener.catch_up()\n        yield", f"{limited}        yield")
+    define = ("@aio.lifespan", edited(detail_with("wait_for"), ("60", "0.1")) + "@aio.lifespan")
+    call = ("listener.catch_up()\n        yield", "try_to_catch_up(listener)\n        yield")
 
     async def main():
-        async with replica("1", HANGING, NO_GRACE, change) as stalled:
+        async with replica("1", HANGING, NO_GRACE, define, call) as stalled:
             assert (stalled.app.state.running.is_ready, stalled.sales()) == (True, [("tea", 1)])
 
     shop.order(1)
@@ -331,18 +331,19 @@ def test_a_change_to_one_model_does_not_rebuild_another(shop):
     assert [dict(shop.query(f"TABLE {schema}.sales")) for schema in shop.schemas()] == [shop.fold()] * 3
 
 
-def test_a_dashboard_follows_deploys_and_a_forgotten_step_freezes_it(shop, tmp_path):
-    def publish(number):
-        line = edited(block_with("psql", "sh"), ("$DATABASE_URL", shop.dsn), (NUMBER, number))
-        subprocess.run([find_programs() / "psql", *shlex.split(line)[1:]], check=True, capture_output=True)
+def publish(shop, number):
+    Path("publish.sql").write_text(block_with("bi.sales", "sql"), "utf-8")
+    line = edited(block_with("psql", "sh"), ("$DATABASE_URL", shop.dsn), (NUMBER, number))
+    subprocess.run([find_programs() / "psql", *shlex.split(line)[1:]], check=True, capture_output=True)
 
+
+def test_a_dashboard_follows_deploys_and_a_forgotten_step_freezes_it(shop):
     def dashboard():
         return dict(shop.query("TABLE dashboard"))
 
-    (tmp_path / "publish.sql").write_text(block_with("bi.sales", "sql"), "utf-8")
     shop.order(3)
     run(load("1").build())
-    publish("1")
+    publish(shop, "1")
     shop.query("CREATE VIEW dashboard AS TABLE bi.sales")
     for number, idle, rule, changes in [("2", "1", str.upper, [UPPER_CASE]), ("1", "2", str, [])]:
         frozen = dashboard()
@@ -352,7 +353,7 @@ def test_a_dashboard_follows_deploys_and_a_forgotten_step_freezes_it(shop, tmp_p
         listed = dict(shell.run("versions --postgres", shop.dsn).values("version", "used_by"))
         assert listed == {f"reports_v{number}": [], f"reports_v{idle}": ["view bi.sales"]}
         assert drop(shop.dsn, f"reports_v{idle}").code == 1
-        publish(number)
+        publish(shop, number)
         assert dashboard() == shop.fold(rule)
     assert (drop(shop.dsn, "reports_v2").code, dashboard()) == (0, shop.fold())
 
@@ -430,23 +431,62 @@ def test_a_service_without_versions_adopts_them(shop, caplog):
     assert [record.levelname for record in caplog.records].count("WARNING") == 2
 
 
+async def serve_and_send_mail(number, *changes):
+    async with replica(number, *changes) as web:
+        await web.mailer.catch_up()
+        return dict(web.sales())
+
+
+def test_a_new_number_repairs_the_rows_of_a_forgotten_one(shop):
+    for changes in [[], [UPPER_CASE], []]:
+        shop.order(3)
+        sales = run(serve_and_send_mail("1", *changes))
+    assert sales != shop.fold()
+    assert run(serve_and_send_mail("2")) == shop.fold()
+
+
+@pytest.mark.parametrize(("options", "receipts"), [([], 7), (["--schema", "reports_v1"], 5)])
+def test_a_restore_of_only_the_version_sends_no_email_again(shop, caplog, options, receipts):
+    caplog.set_level("INFO")
+    shop.order(3)
+    run(serve_and_send_mail("1"))
+    subprocess.run([find_programs() / "pg_dump", "-Fc", "-f", "dump", shop.dsn], check=True)
+    shop.order(2)
+    run(serve_and_send_mail("1"))
+    shop.query("DELETE FROM reports_v1.sales")
+    subprocess.run([find_programs() / "pg_restore", "--clean", *options, "-d", shop.dsn, "dump"], check=True)
+    assert run(serve_and_send_mail("1")) == shop.fold()
+    assert caplog.text.count("receipt for") == receipts
+    assert drop(shop.dsn, "reports_v1").code == 0
+
+
 def test_after_a_restore_a_version_that_is_ahead_is_dropped_and_built_again(
-    shop, monkeypatch, tmp_path, event_store_server
+    shop, monkeypatch, tmp_path, event_store_server, caplog
 ):
+    caplog.set_level("INFO")
     shop.order(4)
     run(load("1").build())
     backup = tmp_path / "backup.jsonl"
     backup.write_text(shell.run("export '$all' --url", event_store_server.connection_string).out, "utf-8")
     restored = shop.fold()
     shop.order(4)
-    run(load("2").build())
-    with serve_event_store() as target:
+    run(serve_and_send_mail("2"))
+    publish(shop, "2")
+    with serve_event_store() as target, blocking.open_connection(target.settings) as conn:
         url = target.connection_string
         assert shell.run("import --restore --url", url, backup).code == 0
-        result = shell.run("translate --versions reports_v --postgres", shop.dsn, backup, url, "reports")
+        translate = ("translate --versions reports_v --postgres", shop.dsn, backup, url)
+        result = shell.run(*translate, "reports", "mailer")
         assert [line["version"] for line in result.json_lines(1)] == ["reports_v1"]
+        assert "even an idle one" in result.err
+        assert shell.run(*translate, "--partial", "mailer").code == 0
+        shop.query("DROP VIEW bi.sales")
         assert drop(shop.dsn, "reports_v2").code == 0
         monkeypatch.setenv("TRIO_EXTREME_URL", url)
+        conn.append("orders-ana", NewEvent.json("OrderPlaced", {"item": "salt"}))
+        expected = {**restored, "salt": 1}
         for number in "12":
-            web = load(number)
-            assert (run(web.build()), dict(web.sales())) == ([], restored)
+            assert run(load(number).build()) == []
+            publish(shop, number)
+            assert run(serve_and_send_mail(number)) == dict(shop.query("TABLE bi.sales")) == expected
+    assert caplog.text.count("receipt for") == 9

@@ -166,6 +166,7 @@ class Release:
     def build(self):
         code, log = self.try_build()
         assert code == 0, log
+        assert "Traceback" not in log, log
         return self
 
     @contextmanager
@@ -181,6 +182,8 @@ class Release:
     @contextmanager
     def replica(self):
         """Start a replica, and yield a function that returns its answer."""
+        # An earlier release step may have failed, as it must after a forgotten number.
+        earlier = len(self._programs)
         with ExitStack() as stack:
             if self._is_django:
                 worker = stack.enter_context(running(self.folder, self._variables, "django", "listen"))
@@ -188,7 +191,8 @@ class Release:
             _, client = stack.enter_context(self.serve_web())
             yield lambda path="/sales": dict(client.get(path).json())
             assert not self._is_django or worker.terminate() == 0
-        assert "Traceback" not in self.log
+        for program in self._programs[earlier:]:
+            assert "Traceback" not in program.log, program.log
 
     @property
     def log(self):
