@@ -2,8 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+
+
+class UnnamedGroup(str):
+    """The empty name of a group that a user has on a server. An ACL can give it permissions, so it is written back.
+
+    Any other empty name is rejected, because it usually comes from a variable that is not set.
+    """
+
+    __slots__ = ()
+
+
+def read_group_names(stored: Iterable[str]) -> tuple[str, ...]:
+    return tuple(name or UnnamedGroup() for name in stored)
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,6 +11,7 @@ from dataclasses import KW_ONLY, dataclass, field
 from enum import Enum, auto
 from urllib.parse import quote
 
+from trio_extreme.admin.details import UnnamedGroup
 from trio_extreme.errors import (
     BadRequest,
     GroupNotFound,
@@ -29,6 +30,9 @@ from trio_extreme.model.values import Credentials, utf8_size
 
 _SHOWN = 200
 """How many characters of a server's text an error shows."""
+
+UNADDRESSABLE = ("", ".", "..")
+"""The names that no URL path can hold. Other clients can store them over gRPC."""
 
 REPLAY_RUNS = "A replay or truncate is already in progress"
 """The reason that a server gives for `Refusal.REPLAYING`."""
@@ -117,7 +121,7 @@ def escape(argument: str, name: str) -> str:
     `a%20b`, escaped once, would reach `a b`. The `$` of `$current` and of system streams stays as it is.
     """
     utf8_size(argument, name)
-    if name in ("", ".", ".."):
+    if name in UNADDRESSABLE:
         refuse(argument, "a name that can be used in a URL path", name)
     return quote(quote(name, safe="$"), safe="$")
 
@@ -140,7 +144,7 @@ def user_profile(full_name: str, groups: Iterable[str]) -> dict[str, object]:
         refuse("groups", "a collection of names, such as ('staff',)", groups)
     utf8_size("full_name", full_name)
     names = list(groups)
-    if any(utf8_size("groups", name) == 0 for name in names):
+    if any(utf8_size("groups", name) == 0 and not isinstance(name, UnnamedGroup) for name in names):
         raise InvalidArgument("groups must not contain ''")
     return {"fullName": full_name, "groups": names}
 

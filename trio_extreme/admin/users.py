@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 from trio_extreme.admin import answers
-from trio_extreme.admin.details import UserDetails
+from trio_extreme.admin.details import UserDetails, read_group_names
 from trio_extreme.admin.grpc import FAILURES, Grpc, NotOverGrpc, Unexplained
 from trio_extreme.admin.http import Web
 from trio_extreme.admin.operation import Operation, change, watching_silence
@@ -161,4 +161,6 @@ async def _details(grpc: Grpc, request: AdminRequest, login: str = "") -> list[U
     async with watching_silence(prefer_web):
         messages = await grpc.send(request, "Users/Details", login_name=login)
     users = [answer.user_details for answer in messages]
-    return [UserDetails(user.login_name, user.full_name, tuple(user.groups), user.disabled) for user in users]
+    return [
+        UserDetails(user.login_name, user.full_name, read_group_names(user.groups), user.disabled) for user in users
+    ]

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from trio_extreme.client.connection import Connection
+from trio_extreme.copying.backup import Backup
 from trio_extreme.copying.calls import run_concurrently
 from trio_extreme.copying.conflicts import MERGE, Conflicts
 from trio_extreme.copying.inputs import warn_of_lost_input
@@ -28,6 +29,9 @@ SAME_SERVER = "source and target are the same server"
 
 _BY_STREAM = "Filter.by_stream("
 
+_MOST_PLACEHOLDERS = 10**11
+"""The limit for one stream of a backup. That many would take weeks to write, and terabytes."""
+
 
 @dataclass(kw_only=True)
 class Admission:
@@ -42,6 +46,8 @@ class Admission:
 
     async def admit(self, source: Connection | Source, target: Connection) -> tuple[Pair, Entry]:
         """Return both sides and the stored entry of this copy. Raises `CopyStopped`."""
+        if isinstance(source, Backup) and not self.renumber:
+            await self._refuse_endless_placeholders(source)
         while True:
             pair = await find_pair(source, target)
             if await is_same_server(pair.source, pair.target):
@@ -61,6 +67,19 @@ class Admission:
         if entry.first is None and await is_same_server(pair.source, pair.target):
             raise CopyStopped(f"{SAME_SERVER}; check their addresses", PROGRESS)
         return pair, entry
+
+    async def _refuse_endless_placeholders(self, backup: Backup) -> None:
+        """Raise `CopyStopped` for an event number that only an edited or damaged backup can have."""
+        for stream in filter(self.selection.includes_events, backup.streams("", f"number > {_MOST_PLACEHOLDERS}")):
+            # Placeholders fill only the gaps before the first readable event. Later gaps are closed by renumbering.
+            first = await backup.first_event(stream)
+            number = backup.end_before_tombstone(stream) if first is None else first.number
+            if number > _MOST_PLACEHOLDERS:
+                msg = (
+                    f"stream {stream!r} of the backup needs placeholders up to event number {number:,}, and the limit "
+                    f"is {_MOST_PLACEHOLDERS:,}; correct that number, or use --renumber. Nothing was written"
+                )
+                raise CopyStopped(msg, stream)
 
     async def _examine(self, pair: Pair) -> Entry:
         """Return the entry to store."""
@@ -148,9 +167,10 @@ class Admission:
         if pair.opposite is None:
             await warn_of_lost_input(pair.source, self.notice, copies_emitted=entry.emitted)
         if self.keep_order and not entry.ordered:
+            unordered = ", and --unordered keeps the order only within each stream"
             self.notice(
                 "the target's log has another order than the source's: streams that a later run adds come after those "
-                "of the earlier one, and --unordered keeps the order only within each stream"
+                f"of the earlier one{'' if isinstance(pair.source, Backup) else unordered}"
             )
         if entry.leaves_out and not self.selection.leaves_out:
             self.notice("an earlier run has left out events that were too large; --check names their streams")

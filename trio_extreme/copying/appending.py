@@ -139,7 +139,9 @@ class Appender:
             return
         if await self.source.event(event.stream, event.original.number) is not None:
             later, earlier = (f"event {one.at} of stream {one.stream!r}" for one in (by, event))
-            remedy = "copy to an empty server, or continue with --unordered (keep_order=False)"
+            remedy = "restore to an empty server"
+            if isinstance(self.source, Server):
+                remedy = "copy to an empty server, or continue with --unordered (keep_order=False)"
             raise CopyStopped(f"the target has stored {later} before {earlier}, unlike the source; {remedy}", by.stream)
 
 

@@ -22,6 +22,7 @@ from trio_extreme.admin.admin import Admin, open_admin
 from trio_extreme.client.connection import Connection
 from trio_extreme.copying.calls import logger, read_events, retry
 from trio_extreme.copying.record import Mark
+from trio_extreme.copying.unreadable_streams import open_unreadable
 from trio_extreme.errors import BadRequest, EventNotFound, InvalidArgument, ServerError, StreamDeleted, StreamNotFound
 from trio_extreme.model.events import Event, LogEvent
 from trio_extreme.model.metadata import StreamMetadata, is_metastream, metastream, stream_of
@@ -180,7 +181,11 @@ class Server(Source):
         return open_admin(engine.settings, connect=engine._connect)  # noqa: SLF001 - likewise
 
     async def guards_link_targets(self) -> bool:
-        """Return whether it checks the rights on the event behind a link. That ended when filters came, with 20."""
+        """Return whether it checks the rights on the event behind a link. That ended with 20."""
+        return await self.is_before_20()
+
+    async def is_before_20(self) -> bool:
+        """Return whether its version is 5.0 or earlier. Filters came with the next one."""
         engine = self.conn._engine  # noqa: SLF001 - likewise
         traits = await retry(lambda: engine.filter_support.find_traits(None, engine.requests.deadline()))
         return not traits.filters
@@ -201,6 +206,9 @@ class Server(Source):
         except (StreamDeleted, InvalidArgument):
             # Links can name streams and numbers that cannot be read, and `$all` has metadata but no events.
             return ()
+        except ServerError as error:
+            unreadable = await open_unreadable(self.conn, stream, error, require_master=self._master)
+        return await unreadable.read(start, count, backwards=backwards)
 
     async def read_log(self, beyond: Position | None, *, backwards: bool = False) -> Sequence[LogEvent]:
         async def read() -> Sequence[LogEvent]:
@@ -234,6 +242,9 @@ class Server(Source):
             return await self._settled(stream, read)  # pyright: ignore[reportArgumentType]
         except EventNotFound:
             return None
+        except ServerError as error:
+            unreadable = await open_unreadable(self.conn, stream, error, require_master=self._master)
+        return next(iter(await unreadable.read(None, 1, backwards=True)), None)
 
     async def last_number(self, stream: str) -> int | None:
         read = partial(retry, self.conn.last_number, stream, require_master=self._master)
@@ -241,6 +252,9 @@ class Server(Source):
             return await self._settled(stream, read)  # pyright: ignore[reportArgumentType]
         except (StreamDeleted, InvalidArgument):
             return None
+        except ServerError as error:
+            unreadable = await open_unreadable(self.conn, stream, error, require_master=self._master)
+        return await unreadable.last_number()
 
     async def _settled(self, stream: str, read: Callable[[], Awaitable[Result]]) -> Result | None:
         """Return the result of a read, or None if the stream is missing, and not because it is being recreated."""

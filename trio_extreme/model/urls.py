@@ -17,6 +17,7 @@ from trio_extreme.model.nodes import Seed, read_nodes, show
 Parser: TypeAlias = Callable[[str], Any]
 """Converts the text of an option. Raises `ValueError` or `KeyError` if it is invalid."""
 
+_EXACT_TEXTS = ("username", "password", "token", "connection_name")
 _ONE_NODE = ("eventstore", "eventstores", "tcp")
 _SEEDS = ("eventstore+seeds", "eventstores+seeds")
 _DNS = ("eventstore+dns", "eventstores+dns", "discover")
@@ -106,7 +107,9 @@ def parse_variables(given: Mapping[str, str], prefix: str, options: Mapping[str,
                 f"did you mean {prefix}{near[0].upper()}?" if near else "docs/reference/settings.md lists the settings"
             )
             raise InvalidArgument(f"environment: {name} is unknown; {hint}")
-        found[key] = convert(f"environment: {name}", text, options[key])
+        # `set NAME=true && …` in cmd.exe leaves a space. In a password or a name, a space may be meant.
+        value = text if key in _EXACT_TEXTS else text.strip()
+        found[key] = convert(f"environment: {name}", value, options[key])
     return found
 
 

@@ -97,7 +97,8 @@ class Group:
 
     @property
     def is_full(self) -> bool:
-        return 0 < self.settings.subscriber_max_count <= len(self.consumers)
+        most = self.settings.subscriber_max_count
+        return most != 0 and most <= len(self.consumers)
 
     @property
     def status(self) -> str:
@@ -201,6 +202,7 @@ class Group:
         """Deliver parked events again, up to `stop_at`, a number of the parked stream.
 
         Afterwards exactly the events from `stop_at` on are parked, even those that an earlier replay has delivered.
+        That ended with the version that can truncate parked events.
         """
         end = self._streams.end_of_parked(self.key)
         self.is_replay_stuck |= stop_at == 0 if end else self._version.stalls_after_empty_replay
@@ -211,6 +213,8 @@ class Group:
             if message.event is not None or not self._version.drops_dead_replays:
                 self.backlog.add_again(message)
         first = end if stop_at is None else min(stop_at, end)
+        if self._version.truncates_parked:
+            first = max(first, self._streams.parked_numbers(self.key).start)
         self._streams.mark_replayed(self.key, first)
         self._parked = range(first, self._parked.stop)
         self.hand_out()

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import re
+import sys
+import unicodedata
 from collections.abc import Callable
+from functools import cache
 from operator import attrgetter
 from typing import NamedTuple
 
@@ -17,10 +20,12 @@ _Type = schema.Filter.FilterType
 _PIECE = 500
 """Records to read from the log at a time. Most searches end early."""
 _DOTNET_SYNTAX = re.compile(
-    r"""\(\?[<'](?P<group>[^\W\d]\w*)[>']|\\k[<'](?P<same>\w+)[>']|\\.|\[\^?\]?(?:\\.|[^\]\\])*(?:\]|\\?\Z)""",
+    r"""\(\?[<'](?P<group>[^\W\d]\w*)[>']|\\k[<'](?P<same>\w+)[>']|\\[pP]\{\w+\}|\\."""
+    r"""|\[\^?\]?(?:\\.|[^\]\\])*(?:\]|\\?\Z)""",
     re.DOTALL,
 )
-"""Syntax that differs in .NET: named groups, references to them, and `\\z`. Character classes are skipped whole."""
+"""Syntax that differs in .NET: named groups, references to them, Unicode categories and `\\z`. A class is one match."""
+_ESCAPE = re.compile(r"\\(?P<sign>[pP])\{(?P<category>\w+)\}|\\.", re.DOTALL)
 
 
 def make_predicate(filter: schema.Filter) -> Callable[[Record], bool]:
@@ -37,7 +42,7 @@ def make_predicate(filter: schema.Filter) -> Callable[[Record], bool]:
         prefixes = tuple(filter.data)
         return lambda record: name(record).startswith(prefixes)
     try:
-        # Python lacks some syntax of .NET altogether, for example Unicode categories.
+        # Python lacks some syntax of .NET altogether, for example Unicode blocks.
         search = re.compile(_DOTNET_SYNTAX.sub(_translate, filter.data[0])).search
     except (re.error, OverflowError, RecursionError) as error:
         raise Refusal(f"regular expression: {error}") from error
@@ -49,7 +54,27 @@ def _translate(syntax: re.Match[str]) -> str:
         return f"(?P<{syntax['group']}>"
     if syntax["same"]:
         return f"(?P={syntax['same']})"
+    if syntax[0].startswith("["):
+        return _ESCAPE.sub(_expand_category, syntax[0])
+    if syntax[0].startswith((r"\p{", r"\P{")):
+        return f"[{_ESCAPE.sub(_expand_category, syntax[0])}]"
     return {r"\z": r"\Z", r"\Z": r"(?=\n?\Z)"}.get(syntax[0], syntax[0])
+
+
+def _expand_category(escape: re.Match[str]) -> str:
+    return _list_ranges(escape["category"], is_wanted=escape["sign"] == "p") if escape["sign"] else escape[0]
+
+
+@cache
+def _list_ranges(category: str, *, is_wanted: bool) -> str:
+    """Return the characters in a Unicode category, or those outside it, as the content of a character class."""
+    flags = bytes(unicodedata.category(chr(code)).startswith(category) for code in range(0x10000))
+    if not any(flags):
+        raise re.error(f"unknown Unicode category {category!r}")
+    # .NET matches UTF-16, where all further characters are surrogates.
+    flags = flags.ljust(sys.maxunicode + 1, bytes(["Cs".startswith(category)]))
+    runs = re.finditer(b"%c+" % is_wanted, flags)
+    return "".join(rf"\U{run.start():08x}-\U{run.end() - 1:08x}" for run in runs)
 
 
 class Search(NamedTuple):

@@ -19,6 +19,7 @@ from trio_extreme.embedded.storage.reading import (
     EventResult,
     StreamPage,
     StreamResult,
+    check_max_age,
     link_target,
     read_backward,
     read_event,
@@ -45,8 +46,6 @@ _LogReply = schema.ReadAllEventsCompleted
 LogResult = schema.ReadAllEventsCompleted.ReadAllResult
 _END = _NOWHERE = LogPosition(-1, -1)
 _TOO_BIG = f"Read size too big, should be less than {MAX_READ} items"
-_YEAR_1 = -62_135_596_800
-"""In seconds since 1970."""
 _FORWARD = (
     Command.READ_STREAM_EVENTS_FORWARD,
     Command.READ_ALL_EVENTS_FORWARD,
@@ -69,7 +68,7 @@ class Reads:
         reply, body = schema.ReadEventCompleted(result=EventResult.Success), b""
         try:
             self._check(request, stream)
-            self._check_max_age(stream)
+            check_max_age(store, stream)
             found = read_event(store, stream, message.event_number)
             if isinstance(found, Record):
                 body = encode_indexed(self._resolve(request, [found])[0], _stream_form(request))
@@ -102,7 +101,7 @@ class Reads:
         last_commit = self._store.log.last
         try:
             self._check(request, stream, error)
-            self._check_max_age(stream)
+            check_max_age(self._store, stream)
             page = (read_forward if forward else read_backward)(self._store, stream, start, count)
             has_links = message.resolve_link_tos and LINK_TYPE in {record.type for record in page.records}
             if form.zeros and not has_links:
@@ -184,12 +183,6 @@ class Reads:
             raise _AccessDenied
         if error:
             raise LogReadError(error)
-
-    def _check_max_age(self, stream: str) -> None:
-        """Fail like a server if the stream's `$maxAge` reaches back before the year 1."""
-        age = self._store.metadata(stream).max_age
-        if age is not None and self._store.now() // 1_000_000 - age < _YEAR_1 and self._store.last_number(stream) >= 0:
-            raise LogReadError("The added or subtracted value results in an un-representable DateTime.")
 
     def _resolve(self, request: Request, records: Sequence[Record]) -> Sequence[Resolved]:
         """Follow links if requested. On some versions, one forbidden target raises `_AccessDenied` for the page."""

@@ -7,6 +7,7 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from trio_extreme.embedded.storage.log import LogReadError
 from trio_extreme.embedded.storage.metadata import Metadata
 from trio_extreme.embedded.storage.records import LINK_TYPE, WIDE_TOMBSTONE, Record, Resolved
 from trio_extreme.embedded.storage.store import Store
@@ -16,6 +17,8 @@ EventResult = schema.ReadEventCompleted.ReadEventResult
 StreamResult = schema.ReadStreamEventsCompleted.ReadStreamResult
 MEMORY = "$mem-"
 """The prefix of streams that servers keep in memory."""
+_YEAR_1 = -62_135_596_800
+"""In seconds since 1970."""
 
 # Names of streams may contain an @, so only the first one separates (docs/internals/protocol.md, 6, 51). Servers read
 # the number as .NET does: with a sign, zeros before it, and white space around it.
@@ -30,6 +33,13 @@ class StreamPage(NamedTuple):
     next: int = -1
     last: int = -1
     is_end: bool = True
+
+
+def check_max_age(store: Store, stream: str) -> None:
+    """Raise `LogReadError`, like a server, if the stream's `$maxAge` reaches back before the year 1."""
+    age = store.metadata(stream).max_age
+    if age is not None and store.now() // 1_000_000 - age < _YEAR_1 and store.last_number(stream) >= 0:
+        raise LogReadError("The added or subtracted value results in an un-representable DateTime.")
 
 
 def read_event(store: Store, stream: str, number: int) -> Record | schema.ReadEventCompleted.ReadEventResult:
