@@ -86,3 +86,9 @@ def test_a_password_may_be_in_quotes():
 
 def test_a_host_in_quotes_does_not_stop_a_program_that_never_uses_it():
     assert Settings.from_env({"TRIO_EXTREME_URL": "eventstore://db", "TRIO_EXTREME_HTTP_HOST": '"web"'}).host == "db"
+
+
+def test_the_spaces_that_cmd_exe_leaves_are_ignored_except_in_names_and_secrets():
+    given = {"READ_ONLY": "true  ", "HOST": "db ", "PORT": "1114 ", "USERNAME": "ann ", "PASSWORD": "secret "}
+    settings = Settings.from_env({f"TRIO_EXTREME_{name}": text for name, text in given.items()})
+    assert settings == Settings(read_only=True, host="db", port=1114, username="ann ", password="secret ")

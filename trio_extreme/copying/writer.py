@@ -54,7 +54,7 @@ class Writer:
         notice: Callable[[str], object],
     ) -> None:
         self.renumbered = NamedStreams(pair.target, RENUMBERED, _RENUMBERED, notice)
-        self.metadata = MetadataWriter(pair, entry)
+        self.metadata = MetadataWriter(pair, entry, notice)
         self._restrictions = Restrictions(pair, entry, self.metadata, notice)
         self.linking = LinkingStreams(pair.target, notice)
         self.pair = pair

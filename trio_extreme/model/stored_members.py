@@ -8,9 +8,8 @@ integers are normalized.
 from __future__ import annotations
 
 import json
-import logging
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -70,11 +69,10 @@ def dump_members(members: Mapping[str, object]) -> bytes:
     return b"{%s}" % b",".join(texts)
 
 
-def warn_of_overflow(stream: str, data: bytes) -> None:
-    """Log a warning if metadata that is about to be written takes effect on newer servers only."""
+def warn_of_overflow(stream: str, data: bytes, warn: Callable[[str], object]) -> None:
+    """Warn if metadata that is about to be written takes effect on newer servers only."""
     if has_overflow(data.decode("utf-8-sig", "replace")):
-        logging.getLogger("trio_extreme").warning(
-            "the metadata of stream %r has a number as large as 1e999, so a server of version 5.0 ignores all of it,"
-            " including its ACL; remove that key, for example with `trio-extreme meta set --remove`",
-            stream,
+        warn(
+            f"the metadata of stream {stream!r} has a number as large as 1e999, so a server of version 5.0 ignores all "
+            "of it, including its ACL; remove that key, for example with `trio-extreme meta set --remove`"
         )

@@ -17,7 +17,7 @@ from trio_extreme.model.nodes import Seed, read_nodes, show
 Parser: TypeAlias = Callable[[str], Any]
 """Converts the text of an option. Raises `ValueError` or `KeyError` if it is invalid."""
 
-_EXACT_TEXTS = ("username", "password", "token", "connection_name")
+_EXACT_TEXTS = ("username", "password", "token", "connection_name", "tls_ca_file")
 _ONE_NODE = ("eventstore", "eventstores", "tcp")
 _SEEDS = ("eventstore+seeds", "eventstores+seeds")
 _DNS = ("eventstore+dns", "eventstores+dns", "discover")
@@ -141,7 +141,7 @@ def read_flag(text: str) -> bool:
 
 
 class StatedSeconds(float):
-    """A time from an option with a unit of its own. `Settings` does not suspect it of being milliseconds."""
+    """A time from a server, or from an option with a unit of its own. It is not suspected of being milliseconds."""
 
 
 def read_milliseconds(text: str) -> float:

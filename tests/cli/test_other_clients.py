@@ -1,0 +1,117 @@
+"""The command line works with what other clients have stored, and says what it has really done."""
+
+import json
+import re
+
+import pytest
+
+from tests.cli.shell import numbered, run
+from tests.cli.test_listed_steps import url_of
+from tests.copying.helpers import log, read
+from tests.support.other_clients import ODD_MEMBERS, store_metadata, stored_metadata
+from trio_extreme import NewEvent
+
+PARKED = "$persistentsubscription-a::g-parked"
+
+
+@pytest.fixture
+def server_options():
+    return {"version": "23.10"}
+
+
+def test_meta_keeps_odd_members_and_prints_standard_json(admin, server):
+    members = [*ODD_MEMBERS, b'"$acl":{"$d":""}']
+    server.call(lambda conn: store_metadata(conn, "a", *members, b'"most":1e999'))
+    result = admin("meta set a --max-count 9")
+    assert result.json()["changed"] == ["$maxCount"]
+    assert "5.0 ignores" in result.err
+    assert "5.0 ignores" not in admin("meta set a --remove most").err
+    data = server.call(lambda conn: stored_metadata(conn, "a"))
+    assert [member for member in [*members, b"1e999"] if member not in data] == [b"1e999"]
+    result = admin("meta get a")
+    shown = json.loads(result.out, parse_constant=pytest.fail, parse_float=str)["metadata"]
+    assert (shown["$maxCount"], shown["mean"], shown["price"]) == (9, None, "1.10")
+    assert "null for NaN" in result.err
+    admin("meta set a --replace", stdin='{"mean":NaN}').assert_fails(1, "NaN")
+
+
+def test_ensure_says_updated_only_after_an_update(admin):
+    options = ["", "", "--max-retry-count 3", "--max-retry-count 3"]
+    results = [admin(f"group ensure a g --update {more}").json()["result"] for more in options]
+    assert results == ["created", "existed", "updated", "existed"]
+
+
+def test_ensure_names_a_filter_that_stays(server):
+    run("group ensure $all g --filter-types A --url", url_of(server))
+    result = run("group ensure $all g --update --filter-types B --url", url_of(server))
+    assert result.json()["result"] == "existed"
+    assert "exists with Filter.by_type('A')" in result.err
+
+
+@pytest.mark.parametrize("grpc", [False, True])
+def test_a_lower_stop_replays_nothing_and_parks_nothing(admin, server, grpc):
+    server.append("a", *numbered(6))
+    server.append(PARKED, *(NewEvent("$>", b"%d@a" % number) for number in range(6)))
+    admin("group create a g")
+    for stop_at, result, first in [(4, "replayed", 4), (2, "unchanged", 4), (4, "unchanged", 4), (5, "replayed", 5)]:
+        done = run(f"group replay-parked a g --stop-at {stop_at} --url", url_of(server, grpc=grpc))
+        assert done.json()["result"] == result
+        assert server.call(lambda conn: read(conn, PARKED))[0].number == first
+    done = run("group replay-parked a g --stop-at 6 --url", url_of(server, grpc=grpc, login="ops:changeit"))
+    assert done.json()["result"] == "replayed"
+    assert "cannot check" in done.err
+    admin("group delete a g --yes")
+    admin("group replay-parked a g --stop-at 1").assert_fails(1, "no group")
+
+
+@pytest.mark.filterwarnings("ignore:.*if you meant milliseconds")
+def test_the_longest_timeout_in_the_message_is_accepted(admin):
+    (most,) = re.findall(r" to ([\d.]+)", admin("group create a g --message-timeout 2147484").err)
+    admin("group create a g --message-timeout", most)
+    assert admin("group info a g").json()["settings"]["message_timeout"] == 2147483.647
+
+
+def edited_backup(server, numbers):
+    """Return a backup in which the events of stream `b` have these numbers."""
+    server.append("a", *numbered(1))
+    server.append("b", *numbered(len(numbers)))
+    lines = run("export $all --url", server.admin_url).json_lines()
+    edited = [line | {"number": numbers[line["number"]]} if line.get("stream") == "b" else line for line in lines]
+    return "".join(json.dumps(line) + "\n" for line in edited)
+
+
+def test_a_trillion_placeholders_are_rejected_before_the_first_write(admin, server, start_server):
+    backup = edited_backup(start_server(), [10**12])
+    before = server.call(log)
+    admin("import --restore --partial -", stdin=backup).assert_fails(1, "'b'", "1,000,000,000,000", "--renumber")
+    assert server.call(log) == before
+    assert admin("import --restore --partial --renumber -", stdin=backup).code == 0
+    assert admin("read b").values("number") == [(0,)]
+
+
+def test_a_later_jump_needs_no_placeholders(admin, start_server):
+    assert admin("import --restore --partial -", stdin=edited_backup(start_server(), [0, 10**12])).code == 0
+    assert admin("read b").values("number") == [(0,), (1,)]
+
+
+def test_a_restore_names_the_unreadable_metadata_that_it_replaces(admin, start_server):
+    old = start_server()
+    old.call(lambda conn: store_metadata(conn, "b", b'"$acl":5'))
+    result = admin("import --restore --partial -", stdin=edited_backup(old, [3]))
+    assert "the metadata of stream 'b' cannot be read" in result.err
+    assert admin("meta set b --read staff").json()["after"] == {"$tb": 3, "$acl": {"$r": "staff"}}
+
+
+@pytest.mark.parametrize("server_options", [{"version": "5.0"}])
+def test_a_restore_recommends_no_option_of_copy(admin, start_server):
+    result = admin("import --restore --partial -", stdin=edited_backup(start_server(), [0]))
+    assert "one at a time" in result.err
+    assert "--unordered" not in result.err
+
+
+def test_a_plain_import_keeps_the_acl_of_a_stream_that_it_renumbers(admin, server, start_server):
+    old = start_server()
+    old.append("a", *numbered(3))
+    old.call(lambda conn: store_metadata(conn, "a", b'"$tb":2,"$acl":{"$r":"staff"},"mean":NaN'))
+    assert admin("import -", stdin=run("export $all --url", old.admin_url).out).code == 0
+    assert server.call(lambda conn: stored_metadata(conn, "a")) == b'{"$acl":{"$r":"staff"},"mean":NaN}'

@@ -1,0 +1,47 @@
+"""Stores values as other clients do, without this library's checks."""
+
+from contextlib import asynccontextmanager
+
+from trio_extreme import NewEvent, open_connection
+from trio_extreme.embedded import open_node
+
+ODD_MEMBERS = [
+    b'"mean":NaN',
+    b'"range":[-Infinity,{"to":Infinity}]',
+    b'"unset":undefined',
+    b'"half":.5',
+    b'"five":5.',
+    b'"city":"K\xf6ln"',
+    b'"K\xf6ln":1',
+    b'"rate":0.12345678901234567890123456789',
+    b'"price":1.10',
+    b'"id":123456789012345678901234567890',
+    b'"cut":"\\ud83d"',
+    b'"":null',
+    b'"$cacheControl":3456000000',
+]
+"""Members of stream metadata that must be written back byte for byte."""
+
+
+def unchecked(value, **members):
+    for name, member in members.items():
+        object.__setattr__(value, name, member)
+    return value
+
+
+async def store_metadata(conn, stream, *members):
+    await conn.append(f"$${stream}", NewEvent("$metadata", b"{%s}" % b",".join(members), is_json=True))
+
+
+async def stored_metadata(conn, stream):
+    return (await conn.read_event(f"$${stream}", await conn.last_number(f"$${stream}"))).data
+
+
+@asynccontextmanager
+async def connected(version):
+    """Yield a connection to a new node in memory, over gRPC if the version has that."""
+    async with (
+        open_node(port=None, version=version) as node,
+        open_connection(node.connection_string, connect=node.connect) as conn,
+    ):
+        yield conn
