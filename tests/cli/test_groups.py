@@ -10,7 +10,7 @@ def test_a_group_is_created_changed_and_deleted(admin):
     assert admin("group create jobs billing").json() == {"stream": "jobs", "group": "billing", "result": "created"}
     admin("group create jobs billing").assert_fails(1, "Try: trio-extreme group ensure jobs billing")
     assert admin("group ensure jobs billing").json()["result"] == "existed"
-    assert admin("group ensure jobs billing --update").json()["result"] == "updated"
+    assert admin("group ensure jobs billing --update --max-retry-count 2").json()["result"] == "updated"
     result = admin("group update jobs billing --max-retry-count 3")
     assert result.json()["result"] == "updated"
     assert result.err == "group billing of stream jobs was updated\n"

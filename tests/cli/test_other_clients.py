@@ -115,3 +115,13 @@ def test_a_plain_import_keeps_the_acl_of_a_stream_that_it_renumbers(admin, serve
     old.call(lambda conn: store_metadata(conn, "a", b'"$tb":2,"$acl":{"$r":"staff"},"mean":NaN'))
     assert admin("import -", stdin=run("export $all --url", old.admin_url).out).code == 0
     assert server.call(lambda conn: stored_metadata(conn, "a")) == b'{"$acl":{"$r":"staff"},"mean":NaN}'
+
+
+def test_a_stream_that_the_server_cannot_read_stops_no_overview(admin, server):
+    for stream in "ab":
+        server.append(stream, *numbered(3))
+        admin("group create", stream, "g")
+    server.call(lambda conn: store_metadata(conn, "a", b'"$maxAge":120000000000'))
+    for command in ("report", "group list", "group info a g", "listeners", "doctor"):
+        result = admin(command)
+        assert result.code == 0, (command, result)

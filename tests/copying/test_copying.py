@@ -258,7 +258,7 @@ async def test_an_event_that_the_target_cannot_take_stops_the_copy_or_is_left_ou
 
 
 async def test_groups_of_the_whole_log_are_listed(servers):
-    entry = {"stream": "$all", "group": "g", "startPosition": "C:0/P:0"}
+    entry = {"stream": "$all", "group": "g", "startPosition": "C:0/P:0", "namedConsumerStrategy": "Custom"}
     await servers.old.append("$persistentSubscriptionConfig", NewEvent.json("PersistentConfig1", {"entries": [entry]}))
     async with open_copier(servers.old, servers.new) as copier:
         assert await copier.copy_groups() == [("$all", "g", None)]

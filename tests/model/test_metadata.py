@@ -122,9 +122,7 @@ def test_limits_without_an_effect_become_none():
 
 def test_unknown_keys_are_preserved():
     data = rb'{"$later":{"$r":1},"\ud800":"\udfff","n":1e-7,"big":%d}' % 10**40
-    assert StreamMetadata.parse(data).replace(max_count=3).to_json() == b'{"$maxCount":3,' + data[1:].replace(
-        b"1e-7", b"1e-07"
-    )
+    assert StreamMetadata.parse(data).replace(max_count=3).to_json() == b'{"$maxCount":3,' + data[1:]
 
 
 @pytest.mark.parametrize(
@@ -159,8 +157,8 @@ UNREADABLE = {
     '{"$maxCount":3}'.encode("utf-16"): "no JSON: it is not UTF-8",
     b"[]": "no JSON object",
     b"3": "no JSON object",
-    b'{"a":NaN}': "no JSON: NaN in it",
-    b'{"a":-1e999}': "a number in it is too large",
+    b'{"$maxCount":NaN}': "$maxCount is no whole number that a server can count",
+    b'{"$tb":-1e999}': "$tb is no whole number that a server can count",
     b'{"a":%s}' % (b"9" * 5000): "Exceeds the limit",
     b"[" * 200_000: "it is nested too deeply",
     b'{"$maxCount":"3"}': "$maxCount is no whole number that a server can count",
