@@ -167,18 +167,6 @@ def test_users_move_with_all_their_groups(move, seed):
     assert use(move.new, rename) == use(move.old, rename)
 
 
-def assert_all_but_two_move(move):
-    assert sum("no command accepts that name" in step for step in move.mend()) == 2
-    assert len(run("copy --check", *move.urls).json_lines(1)) == 2
-
-
-def test_a_login_that_no_command_accepts_stops_no_other_step(move):
-    for login in ("..", "x" * 300, "z"):
-        move.old.append("$users", NewEvent("$User", login.encode()))
-        move.old.append(f"$user-{login}", NewEvent.json("$UserCreated", {"loginName": login}))
-    assert_all_but_two_move(move)
-
-
 @seeds
 def test_a_name_that_no_command_accepts_stops_no_other_step(move, client, seed):
     names = Random(seed).sample([name for name in NAMES if not name.startswith("$")], 2)
@@ -186,4 +174,5 @@ def test_a_name_that_no_command_accepts_stops_no_other_step(move, client, seed):
         client.create_projection(name=name, query="fromStream('a').when({})")
     for name in ("", *names):
         client.create_subscription_to_stream(name, "a")
-    assert_all_but_two_move(move)
+    assert sum("no command accepts that name" in step for step in move.mend()) == 2
+    assert len(run("copy --check", *move.urls).json_lines(1)) == 2

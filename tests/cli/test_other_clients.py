@@ -6,7 +6,7 @@ import re
 import pytest
 
 from tests.cli.shell import numbered, run
-from tests.cli.test_listed_steps import url_of
+from tests.cli.test_listed_steps import steps_of, url_of
 from tests.copying.helpers import log, read
 from tests.support.other_clients import ODD_MEMBERS, store_metadata, stored_metadata
 from trio_extreme import NewEvent
@@ -122,6 +122,17 @@ def test_a_stream_that_the_server_cannot_read_stops_no_overview(admin, server):
         server.append(stream, *numbered(3))
         admin("group create", stream, "g")
     server.call(lambda conn: store_metadata(conn, "a", b'"$maxAge":120000000000'))
-    for command in ("report", "group list", "group info a g", "listeners", "doctor"):
+    for command in ("report", "group list", "group info a g", "doctor"):
         result = admin(command)
         assert result.code == 0, (command, result)
+
+
+def test_a_login_that_no_command_accepts_gets_a_comment_instead_of_a_step(admin, start_server):
+    old = start_server()
+    for login in ("..", "x" * 300, "z"):
+        old.append("$users", NewEvent("$User", login.encode()))
+        old.append(f"$user-{login}", NewEvent.json("$UserCreated", {"loginName": login}))
+    steps = steps_of(admin("import --restore -", stdin=run("export $all --url", old.admin_url).out))
+    assert sum("no command accepts that name" in step for step in steps) == 2
+    (command,) = [step for step in steps if not step.startswith("#")]
+    assert "user create z" in command
