@@ -8,8 +8,8 @@ import pytest
 from tests.cli.shell import numbered, run
 from tests.cli.test_listed_steps import steps_of, url_of
 from tests.copying.helpers import log, read
-from tests.support.other_clients import ODD_MEMBERS, store_metadata, stored_metadata
-from trio_extreme import NewEvent
+from tests.support.other_clients import ODD_MEMBERS, store_metadata, stored_metadata, unchecked
+from trio_extreme import NewEvent, PersistentSettings
 
 PARKED = "$persistentsubscription-a::g-parked"
 
@@ -136,3 +136,12 @@ def test_a_login_that_no_command_accepts_gets_a_comment_instead_of_a_step(admin,
     assert sum("no command accepts that name" in step for step in steps) == 2
     (command,) = [step for step in steps if not step.startswith("#")]
     assert "user create z" in command
+
+
+@pytest.mark.parametrize(("source", "timeout"), [("5.0", 2147483.647), ("20.10", 2147483.647), ("23.10", 0.001)])
+def test_a_restored_timeout_of_zero_means_never_unless_the_backup_is_newer(server, start_server, source, timeout):
+    old = start_server(version=source)
+    old.call(lambda conn: conn.create_persistent("a", "g", unchecked(PersistentSettings(), message_timeout=0.0)))
+    run("import --restore - --url", server.admin_url, stdin=run("export $all --url", old.admin_url).out)
+    assert run("group info a g --url", server.admin_url).json()["settings"]["message_timeout"] == timeout
+    assert run("copy --check", old.admin_url, server.admin_url).json_lines() == []

@@ -87,3 +87,13 @@ async def test_groups_on_the_log_are_named_unless_their_filter_leaves_emitted_st
         await servers.old.create_persistent(ALL, name, EAGER, filter=chosen)
     await move(servers)
     assert sorted(notice.split("'")[1] for notice in servers.notices if "a second time" in notice) == ["all", "typed"]
+
+
+@pytest.mark.parametrize("version", ["26.1"])
+async def test_a_group_is_named_if_python_cannot_apply_its_filter(servers):
+    servers.old, servers.new = servers.new, servers.old
+    servers.old_node, servers.new_node = servers.new_node, servers.old_node
+    await start(servers)
+    await servers.old.create_persistent(ALL, "letters", EAGER, filter=Filter.by_stream(regex=r"\p{Ll}"))
+    await move(servers)
+    assert [notice.split("'")[1] for notice in servers.notices if "a second time" in notice] == ["letters"]
