@@ -99,7 +99,8 @@ def test_groups_move_and_each_change_is_named(move, client, seed):
         client.create_subscription_to_stream(name, stream, **start, **choose_arguments(random))
         move.old.append(f"$persistentsubscription-a::{name}-checkpoint", NewEvent.json("SubscriptionCheckpoint", 3))
     for name, include in {"usual": (), "letters": (r"\p{Ll}+", "a{1,2}")}.items():
-        client.create_subscription_to_all(name, filter_include=include, **choose_arguments(random))
+        # A filtered group moves its checkpoint past waiting events by itself, so no event may wait.
+        client.create_subscription_to_all(name, from_end=True, filter_include=include, **choose_arguments(random))
         groups.append((ALL, name))
     client.create_subscription_to_stream("..", "a", stream_position=random.choice([99, 2**63 - 1]))
 
