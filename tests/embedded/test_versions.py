@@ -40,7 +40,7 @@ TOKEN = Credentials(token="a.b.c")
 
 def test_every_version_is_found_by_its_short_name_and_by_its_full_one():
     assert list(VERSIONS) == ["3.9.4", "4.1.1", "5.0", "20.10", "22.10", "23.10"]
-    assert list(ALL_VERSIONS) == [*VERSIONS, "26.1", "26.2"]
+    assert list(ALL_VERSIONS) == [*VERSIONS, "26.0", "26.1", "26.2"]
     for short, version in ALL_VERSIONS.items():
         assert find_version(short) is find_version(version.name) is version
         assert re.fullmatch(r"\d+\.\d+\.\d+", version.name)
@@ -48,7 +48,7 @@ def test_every_version_is_found_by_its_short_name_and_by_its_full_one():
 
 
 def test_an_unknown_version_is_refused_with_a_list_of_the_known_ones():
-    known = r"3\.9\.4, 4\.1\.1, 5\.0, 20\.10, 22\.10, 23\.10, 26\.1, 26\.2"
+    known = r"3\.9\.4, 4\.1\.1, 5\.0, 20\.10, 22\.10, 23\.10, 26\.0, 26\.1, 26\.2"
     with pytest.raises(InvalidArgument, match=rf"version: must be one of {known}, not '4\.1'"):
         find_version("4.1")
 

@@ -2,6 +2,9 @@
 
 The node keeps no index: it searches the log, so an event is in its indexes as soon as it is written. Servers keep
 the entries of scavenged events; the node takes those from `Log.scavenged`.
+
+Like a server, it selects the entries of a batch by prepare position, takes the first of them in the order of the log,
+and sorts those by prepare position. The two orders differ around explicit transactions.
 """
 
 from __future__ import annotations
@@ -9,7 +12,9 @@ from __future__ import annotations
 import sys
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
-from itertools import chain, islice
+from dataclasses import dataclass
+from heapq import merge
+from itertools import chain, groupby, islice, takewhile
 from typing import Any
 
 from trio_extreme.embedded.grpc.pages import PAGE, LogFollower
@@ -24,6 +29,8 @@ _BY_CATEGORY = "$idx-ce-"
 _BY_TYPE = "$idx-et-"
 _BATCH = 2000
 """The most entries that a server takes at a time."""
+_FLUSH = 50_000
+"""A server moves its new entries from memory to a table when it has this many."""
 
 
 def find_index(options: Any) -> Callable[[Record], bool] | None:
@@ -41,9 +48,18 @@ def find_index(options: Any) -> Callable[[Record], bool] | None:
         category = name.removeprefix(_BY_CATEGORY)
         return lambda record: record.stream.partition("-")[0] == category and _is_indexed(record)
     if name.startswith(_BY_TYPE):
-        type_ = name.removeprefix(_BY_TYPE)
-        return lambda record: record.type == type_ and _is_indexed(record)
+        return _TypeIndex(name.removeprefix(_BY_TYPE))
     raise CallFailed(Status.NOT_FOUND, f"Index '{name}' not found.", exception="index-not-found", index_name=name)
+
+
+@dataclass(frozen=True)
+class _TypeIndex:
+    """The test for the events of one type. Servers have a separate query for such an index."""
+
+    type: str
+
+    def __call__(self, record: Record) -> bool:
+        return record.type == self.type and _is_indexed(record)
 
 
 def _is_indexed(record: Record) -> bool:
@@ -56,6 +72,8 @@ def index_pages(
 ) -> Iterator[Sequence[Record]]:
     """Read at most `count` events of an index. `start` may be any number, and its event is included both ways."""
     size = min(count, _BATCH)
+    if store.version.skips_flushed_entries:
+        _flush(store)
     while count and (records := _read_batch(store, start, size, matches, backward=backward)[:count]):
         count -= len(records)
         start = LogPosition(records[-1].commit, records[-1].position + (-1 if backward else 1))
@@ -66,16 +84,64 @@ def _read_batch(
     store: Store, start: LogPosition, size: int, matches: Callable[[Record], bool], *, backward: bool
 ) -> list[Record]:
     """Return the events that are left of `size` entries. If none is left, servers take that for the end."""
-    left = list(islice(filter(matches, _events_from(store, start, backward=backward)), size))
+    if backward:
+        commit = _find_last_commit(store, start.prepare)
+        earlier = _entries_from(store, LogPosition(commit, commit), matches, backward=True)
+        entries = (entry for entry in earlier if entry.position <= start.prepare)
+    else:
+        later = _entries_from(store, LogPosition(start.prepare, 0), matches, backward=False)
+        entries = (entry for entry in later if entry.position >= start.prepare)
+    flushed = store.indexes.flushed
+    if store.version.skips_flushed_entries and not backward:
+        batch = list(islice(takewhile(lambda entry: position_of(entry) < flushed, entries), size))
+        memory = _entries_from(store, max(flushed, LogPosition(start.prepare, 0)), matches, backward=False)
+        batch += islice((entry for entry in memory if entry.position >= start.prepare), size)
+    elif store.version.skips_flushed_entries and isinstance(matches, _TypeIndex):
+        batch = list(islice(takewhile(lambda entry: position_of(entry) >= flushed, entries), size))
+        oldest = _entries_from(store, LogPosition(0, 0), matches, backward=False)
+        table = takewhile(lambda entry: position_of(entry) < flushed, oldest)
+        batch += islice((entry for entry in table if entry.position <= start.prepare), size - len(batch))
+    else:
+        batch = list(islice(entries, size))
+    return sorted((entry for entry in batch if entry.field), key=lambda entry: entry.position, reverse=backward)
+
+
+def _flush(store: Store) -> None:
+    """Make up for the flushes that have been due since the last read."""
+    entries = _entries_from(store, store.indexes.flushed, _is_indexed, backward=False)
+    for entry in islice(entries, _FLUSH - 1, None, _FLUSH):
+        store.indexes.flushed = position_after(entry)
+
+
+def _find_last_commit(store: Store, prepare: int) -> int:
+    """Return the position by which all events up to a prepare position were committed."""
+    state = store.indexes
+    if prepare < store.log.end:
+        for entry in _entries_from(store, LogPosition(state.searched, 0), _is_of_transaction, backward=False):
+            state.transactions.setdefault(entry.commit, entry.position)
+        state.searched = store.log.end
+    return max((commit for commit, first in state.transactions.items() if first <= prepare < commit), default=prepare)
+
+
+def _is_of_transaction(record: Record) -> bool:
+    return record.commit != record.position
+
+
+def _entries_from(
+    store: Store, start: LogPosition, matches: Callable[[Record], bool], *, backward: bool
+) -> Iterator[Record]:
+    """Return entries in the order of the log. The entry of a scavenged event has an empty `field`."""
     gone = store.log.scavenged
     if backward:
         gone = gone[: bisect_right(gone, start, key=position_of)][::-1]
     else:
         gone = gone[bisect_left(gone, start, key=position_of) :]
+    left = filter(matches, _events_from(store, start, backward=backward))
+    if not gone:
+        return left
+    entries = merge(left, filter(matches, gone), key=position_of, reverse=backward)
     # An event is in both lists until its removal is on the disk.
-    entries = {position_of(record) for record in chain(left, islice(filter(matches, gone), size))}
-    batch = set(sorted(entries, reverse=backward)[:size])
-    return [record for record in left if position_of(record) in batch]
+    return (next(same) for _, same in groupby(entries, position_of))
 
 
 def _events_from(store: Store, start: LogPosition, *, backward: bool) -> Iterator[Record]:
@@ -103,9 +169,18 @@ class IndexFollower(LogFollower):
     ) -> None:
         super().__init__(store, LogPosition(store.log.end, 0), after, matches)
         first = start if after is None else LogPosition(after.commit, after.prepare + 1)
-        self._stored = index_pages(store, first, sys.maxsize, matches, backward=False)
+        self._stored = map(self._without_earlier, index_pages(store, first, sys.maxsize, matches, backward=False))
         if after is None and not start.commit:
             self._reached = None
+
+    def _without_earlier(self, batch: Sequence[Record]) -> list[Record]:
+        """Drop each event that is not after the previous one in the log."""
+        kept = []
+        for record in batch:
+            if position_of(record) > self._after:
+                kept.append(record)
+                self._after = position_of(record)
+        return kept
 
     def new_pages(self) -> Iterator[Sequence[Record | LogPosition]]:
         reached = self._reached

@@ -18,6 +18,8 @@ PAGE = 500
 """Records that are taken from the storage at a time."""
 STEP = 32
 """Events that a server looks for at a time, in a read of a stream and in a filtered read."""
+_LIVE_BUFFER = 32
+"""New events that a server holds for a subscription."""
 
 
 class StreamNotFound(Exception):
@@ -110,7 +112,9 @@ class StreamFollower:
         while self._next <= WIDE_TOMBSTONE:
             page = read_forward(self._store, self._stream, self._next, PAGE)
             end, last = self._store.log.end, self._store.last_number(self._stream)
-            yield from self._hidden_pages(page.records[0].number if page.records else last + 1)
+            has_overflowed = page.result is StreamResult.Success and last - self._next >= _LIVE_BUFFER
+            if not (has_overflowed and self._store.version.rereads_after_overflow):
+                yield from self._hidden_pages(page.records[0].number if page.records else last + 1)
             if page.result is StreamResult.StreamDeleted:
                 raise stream_deleted(self._stream)
             self._next = max(self._next, page.next)

@@ -13,6 +13,7 @@ from random import Random
 from typing import NamedTuple
 
 from trio_extreme.embedded.storage.cache import Cache
+from trio_extreme.embedded.storage.index_state import IndexState
 from trio_extreme.embedded.storage.log import EPOCH_SIZE, Log
 from trio_extreme.embedded.storage.metadata import (
     META,
@@ -34,6 +35,7 @@ from trio_extreme.embedded.storage.records import (
     METADATA_TYPE,
     UNREADABLE,
     WIDE_TOMBSTONE,
+    LogPosition,
     Record,
     make_event,
     make_record,
@@ -135,6 +137,7 @@ class Store:
         """Forget recent event ids and caches, like a server. If it `crashed`, uncommitted writes are lost too."""
         if crashed:
             self.storage.crash()
+        self.indexes = IndexState(flushed=LogPosition(self.log.end, 0))
         self._recent = RecentIds()
         # Parsed metadata of streams, and of `$settings`.
         self._metadata: Cache[Metadata] = Cache(_CACHE_SIZE)
