@@ -9,8 +9,9 @@ import trustme
 
 from tests.http2.peer import Peer
 from tests.support.proxy import open_proxy
-from trio_extreme import ConnectionLost
+from trio_extreme import ConnectFailed, ConnectionLost, NewEvent, open_connection
 from trio_extreme.cli.grpc_check import check_grpc
+from trio_extreme.embedded import open_node
 from trio_extreme.embedded.network.memory import memory_connection
 from trio_extreme.net.transport import start_tls
 
@@ -63,6 +64,23 @@ async def test_other_answers_are_shown(nursery, autojump_clock, headers, text):
 
     with pytest.raises(ConnectionLost, match=text):
         await check(serving(nursery, serve))
+
+
+async def test_a_single_20_10_is_named_as_a_cause_of_silence_and_works_over_tcp(nursery, autojump_clock):
+    async def connect(*_):
+        return await serving(nursery, lambda stream: Peer(stream, {}).run())()
+
+    remedy = r"A single server 20\.10 never answers.*over TCP, with eventstore://HOST:1113"
+    with pytest.raises(ConnectionLost, match=remedy):
+        await check(connect)
+    with pytest.raises(ConnectFailed, match=remedy):
+        async with open_connection("esdb://db:2113?tls=false", connect=connect):
+            pass
+    async with (
+        open_node(port=None, version="20.10") as node,
+        open_connection("eventstore://db:1113", connect=node.connect) as conn,
+    ):
+        assert (await conn.append("people", NewEvent("Created"))).last == 0
 
 
 async def test_silence_is_not_blamed_on_the_server_alone(nursery, autojump_clock):

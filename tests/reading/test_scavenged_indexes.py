@@ -4,10 +4,10 @@ import pytest
 import trio
 
 from tests.support.grpc_nodes import open_over_grpc
+from tests.support.indexes import GENERATIONS, shrink_batches
 from tests.support.scavenged import before_reads, record_reads, scavenge, typed
 from trio_extreme import ANY, CaughtUp, Filter, LogEvent, NewEvent, ServerError
 from trio_extreme.embedded.grpc import indexes as node_indexes
-from trio_extreme.grpc import indexes
 
 ORDERS = Filter.by_index("$idx-ce-or.der")
 RUN = 12
@@ -16,13 +16,17 @@ RUN = 12
 @pytest.fixture
 def small_batches(monkeypatch):
     """Runs of `RUN` events cut a read, instead of runs of 2,000."""
-    monkeypatch.setattr(node_indexes, "_BATCH", RUN)
-    monkeypatch.setattr(indexes, "BATCH", RUN)
+    shrink_batches(monkeypatch, RUN)
+
+
+@pytest.fixture(params=GENERATIONS)
+def version(request):
+    return request.param
 
 
 @pytest.fixture
-async def both(autojump_clock):
-    async with open_over_grpc() as both:
+async def both(version, autojump_clock):
+    async with open_over_grpc(version) as both:
         with trio.fail_after(600):
             yield both
 
@@ -55,6 +59,7 @@ async def until_caught_up(events):
 
 
 @pytest.mark.parametrize("run", [600, pytest.param(2100, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("version", ["26.1"])
 async def test_the_events_after_a_run_come(both, run):
     node, conn = both
     await write(conn, "-abc", run)
@@ -127,6 +132,7 @@ async def test_a_replaced_call_gets_past_a_run_that_was_scavenged_meanwhile(both
         assert [(await anext(events)).type for _ in range(2)] == ["a", "b"]
 
 
+@pytest.mark.parametrize("version", ["26.1"])
 async def test_an_event_that_is_indexed_at_the_end_of_a_read_is_no_cut(both):
     node, conn = both
     await conn.append("or.der", typed("a"))
@@ -141,6 +147,7 @@ async def test_an_event_that_is_indexed_at_the_end_of_a_read_is_no_cut(both):
     assert all(options.filter.stream_identifier.prefix for options in calls)
 
 
+@pytest.mark.parametrize("version", ["26.1"])
 async def test_checking_the_end_of_a_whole_index_costs_one_event(both):
     node, conn = both
     await conn.append("or.der", typed("abc"))

@@ -11,6 +11,7 @@ from trio_extreme.grpc.calls import CallFailed, NoHttp2, Status
 from trio_extreme.grpc.channel import Channel
 from trio_extreme.grpc.client_call import ClientCall
 from trio_extreme.grpc.messages import shared
+from trio_extreme.grpc.node import SILENT_GOSSIP
 
 _NEEDS_CREDENTIALS = (Status.UNAUTHENTICATED, Status.PERMISSION_DENIED)
 _NO_ANSWER = (
@@ -36,7 +37,8 @@ async def check_grpc(
         raise ConnectionLost(str(lost))
     if waiting.cancelled_caught and has_http2:
         raise ConnectionLost(
-            f"the peer speaks HTTP/2, but answers no call within {seconds:g} s: if it is a proxy, read its log"
+            f"the peer speaks HTTP/2, but answers no call within {seconds:g} s: if it is a proxy, read its log. "
+            f"{SILENT_GOSSIP}"
         )
     if waiting.cancelled_caught or lost is not None:
         raise ConnectionLost(f"{lost or f'no answer within {seconds:g} s'}: {_NO_ANSWER}")

@@ -130,6 +130,15 @@ def decode_all(bodies: Sequence[bytes]) -> Sequence[Positioned]:
     return messages
 
 
+def has_transaction(bodies: Sequence[bytes]) -> bool:
+    """Return whether an event is from an explicit transaction. This makes no call per event, and ignores links."""
+    try:
+        positions = views.Positions.FromString(b"".join(bodies)).events.event
+    except PARSE_ERRORS:
+        raise ProtocolError("the peer sent an event that cannot be decoded") from None
+    return bool(positions.commit[:] != positions.prepare[:])
+
+
 def decode_group_events(bodies: Sequence[bytes]) -> GroupColumns:
     """Return the events that a group has pushed. Raises `ProtocolError`."""
     messages: Any = list(decode_all(bodies))

@@ -14,6 +14,7 @@ from trio_extreme.engine.pending import DONE, PendingRequest
 from trio_extreme.grpc.calls import CallNotProcessed, prefixed
 from trio_extreme.grpc.channel import Channel
 from trio_extreme.grpc.client_call import ClientCall
+from trio_extreme.grpc.index_faults import IndexFaults
 from trio_extreme.grpc.messages import METHODS
 from trio_extreme.grpc.server_watch import ServerWatch
 from trio_extreme.model.settings import Settings
@@ -48,6 +49,7 @@ class Carrier(Protocol):
     requests: dict[Any, PendingRequest[Any]]
     acks_queued: int
     acks_arrived: int
+    index_faults: IndexFaults
 
     def call(
         self, name: str, credentials: EncodedCredentials, *, leader: bool, request: PendingRequest[Any] | None = None

@@ -7,8 +7,9 @@ from tests.checkpoints.models import PostgresModel, SqliteModel
 from tests.support.database_clock import jumping_between_statements
 from tests.support.helpers import new_events
 from tests.support.index_lag import IndexLag
+from tests.support.indexes import GENERATIONS, connect, open_with_tcp
 from tests.support.listening import Seen, listen, running
-from trio_extreme import ALL, CheckpointError, Filter, NewEvent
+from trio_extreme import ALL, ANY, CheckpointError, Filter, NewEvent
 from trio_extreme.embedded.grpc import indexes, reading
 
 ORDERS = Filter.by_index("$idx-ce-order")
@@ -61,6 +62,30 @@ async def test_reached_waits_for_the_index_with_partitions(conn, lag, dsn, autoj
     autojump_clock.autojump_threshold = 0
 
 
+@pytest.mark.parametrize("version", ["26.0"])
+async def test_before_26_1_a_listener_does_not_depend_on_the_index(conn, lag, path):
+    model = SqliteModel(path)
+    active, script = (listen(conn, model.insert, ALL, filter=ORDERS, checkpoints=model.store()) for _ in range(2))
+    lag.stop_at((await conn.append("order-1", NewEvent("Placed"))).position)
+    async with running(active):
+        await script.reached(await conn.append("order-1", NewEvent("Placed")))
+        assert model.rows() == [0, 1]
+        await script.reached(await write_megabytes(conn))
+
+
+async def test_a_transaction_in_another_stream_does_not_hide_the_lag(autojump_clock, monkeypatch, seen):
+    async with open_with_tcp("26.1") as (node, tcp), connect(node) as conn:
+        async with tcp.transaction("other-2", expected=ANY) as transaction:
+            await transaction.write(NewEvent("Inside"))
+        IndexLag(conn, monkeypatch).stop_at(await conn.head())
+        written = await conn.append("order-1", NewEvent("Placed"))
+        await write_megabytes(conn)
+        async with running(listener := listen(conn, seen, ALL, filter=ORDERS)):
+            with pytest.raises(trio.TooSlowError), trio.fail_after(1):
+                await listener.reached(written)
+
+
+@pytest.mark.parametrize("version", GENERATIONS)
 @pytest.mark.parametrize("index", ["$idx-ce-order", "$idx-ce-big-order"])
 async def test_reached_does_not_wait_for_events_that_the_index_never_gets(conn, lag, seen, index):
     lag.stop_at(await conn.head())
