@@ -9,7 +9,7 @@ import trustme
 
 from tests.http2.peer import Peer
 from tests.support.proxy import open_proxy
-from trio_extreme import ConnectFailed, ConnectionLost, NewEvent, open_connection
+from trio_extreme import ConnectFailed, ConnectionLost, NewEvent, Settings, open_connection
 from trio_extreme.cli.grpc_check import check_grpc
 from trio_extreme.embedded import open_node
 from trio_extreme.embedded.network.memory import memory_connection
@@ -73,9 +73,11 @@ async def test_a_single_20_10_is_named_as_a_cause_of_silence_and_works_over_tcp(
     remedy = r"A single server 20\.10 never answers.*over TCP, with eventstore://HOST:1113"
     with pytest.raises(ConnectionLost, match=remedy):
         await check(connect)
-    with pytest.raises(ConnectFailed, match=remedy):
-        async with open_connection("esdb://db:2113?tls=false", connect=connect):
-            pass
+    # With 8 seconds, the deadline always interrupts the second attempt.
+    for options in ({}, {"first_attempts": 1}, {"attempt_timeout": 5, "opening_timeout": 8}):
+        with pytest.raises(ConnectFailed, match=remedy):
+            async with open_connection(Settings(grpc=True, host="db", **options), connect=connect):
+                pass
     async with (
         open_node(port=None, version="20.10") as node,
         open_connection("eventstore://db:1113", connect=node.connect) as conn,
