@@ -48,6 +48,12 @@ def warnings_in(caplog):
     return [record.message for record in caplog.records if record.levelname == "WARNING" and "index" in record.message]
 
 
+async def erase(tcp, *streams):
+    for stream in streams:
+        await tcp.delete_stream(stream, expected=ANY, hard=True)
+    await scavenge(tcp)
+
+
 async def write_around_a_flush(node, tcp):
     await tcp.append("order-1", placed(3 * BATCH))
     node.faults.restart()
@@ -113,12 +119,16 @@ async def test_a_position_without_a_prepare_is_not_the_beginning(both, caplog):
     await tcp.append("order-1", placed(4))
     expected = await in_log(tcp, "$idx-ce-order")
     start = Position(expected[2].commit, 0)
+    calls = record_reads(node)
     async with connect(node) as conn:
         assert await read(conn, ORDERS, start=start) == expected[2:]
         assert await read(conn, ORDERS, start=start, backwards=True) == expected[1::-1]
         assert await follow(conn, ORDERS, start=start) == expected[2:]
         assert await follow(conn, ORDERS, after=start) == expected[2:]
     assert "transaction" not in caplog.text
+    # The server would load the whole index, and drop the events before the position.
+    following = [call for call in calls if call.HasField("subscription") and call.filter.stream_identifier.prefix]
+    assert all(call.all.position.prepare_position for call in following)
 
 
 @on_26_1
@@ -179,14 +189,12 @@ async def test_other_backward_reads_keep_the_index(both, caplog):
     assert warnings_in(caplog) == []
 
 
-@pytest.mark.parametrize("leading", [1, BATCH])
-async def test_a_backward_read_passes_a_scavenged_run_among_flushed_entries(both, leading):
+@pytest.mark.parametrize(("leading", "trailing"), [(1, 0), (BATCH, 2)])
+async def test_a_backward_read_passes_a_scavenged_run_among_flushed_entries(both, leading, trailing):
     node, tcp = both
-    for stream, count in [("order-a", leading), ("order-1", 1), ("order-b", 2 * BATCH), ("order-1", 2)]:
+    for stream, count in [("order-a", leading), ("order-1", 1), ("order-b", 2 * BATCH), ("order-1", trailing)]:
         await tcp.append(stream, placed(count))
-    for stream in ("order-a", "order-b"):
-        await tcp.delete_stream(stream, expected=ANY, hard=True)
-    await scavenge(tcp)
+    await erase(tcp, "order-a", "order-b")
     node.faults.restart()
     await tcp.append("order-1", placed())
     async with connect(node) as conn:
@@ -227,6 +235,55 @@ async def test_reads_and_subscriptions_resume_anywhere_around_a_transaction(both
         ):
             async with connect(both[0]) as conn:
                 assert await way(conn, ORDERS, **options) == wanted, options
+
+
+@on_26_1
+async def test_a_backward_read_starts_at_a_scavenged_transaction(both):
+    node, tcp = both
+    expected = await write_around_a_transaction(*both)
+    await erase(tcp, "order-inside")
+    async with connect(node) as conn:
+        assert await read(conn, ORDERS, start=expected[3], backwards=True) == expected[2::-1]
+
+
+@on_26_1
+async def test_a_scavenged_transaction_does_not_hide_another(both):
+    node, tcp = both
+    async with tcp.transaction("order-outer", expected=ANY) as transaction:
+        await transaction.write(placed())
+        expected = await write_around_a_transaction(*both)
+    await erase(tcp, "order-outer")
+    async with connect(node) as conn:
+        assert await follow(conn, ORDERS, after=expected[1]) == expected[2:]
+
+
+@on_26_1
+@pytest.mark.parametrize("way", [read, follow])
+async def test_a_scavenged_run_ends_inside_a_transaction(both, way):
+    node, tcp = both
+    await tcp.append("order-before", placed(BATCH))
+    await write_around_a_transaction(*both, meanwhile=5)
+    await erase(tcp, "order-before")
+    async with connect(node) as conn:
+        assert await way(conn, ORDERS) == await in_log(tcp, "$idx-ce-order")
+
+
+@on_26_1
+async def test_a_backward_read_asks_for_whole_batches(both):
+    expected = await write_around_a_transaction(*both, meanwhile=5, after=BATCH)
+    async with connect(both[0]) as conn:
+        assert await read(conn, ORDERS, backwards=True, count=BATCH + 1) == expected[::-1][: BATCH + 1]
+
+
+@on_26_1
+async def test_a_read_of_a_user_defined_index_gets_past_a_long_transaction(both, monkeypatch):
+    node, tcp = both
+    async with tcp.transaction("order-inside", expected=ANY) as transaction:
+        before = await tcp.append("order-before", placed())
+        await transaction.write(placed(2 * BATCH))
+        start = (await tcp.append("order-meanwhile", placed())).position
+    async with connect(node) as conn:
+        assert await read(conn, define_index(monkeypatch), start=start, backwards=True, count=1) == [before.position]
 
 
 @on_26_1

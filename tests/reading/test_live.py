@@ -167,7 +167,7 @@ async def test_gaps_without_events_between_them_are_reported_once():
         await assert_silent(live.events.with_notices())
 
 
-@pytest.mark.parametrize("expected", [[7], [GAP, 7]])
+@pytest.mark.parametrize("expected", [[5], [GAP, 5]])
 async def test_a_reconnect_while_entering_is_a_gap_only_after_a_confirmation(expected, peer, second):
     def end_session(request):
         if GAP in expected:
@@ -177,7 +177,7 @@ async def test_a_reconnect_while_entering_is_a_gap_only_after_a_confirmation(exp
             peer.hang_up()
 
     peer.handlers[SUBSCRIBE] = end_session
-    async with open_to_each(peer, second.serve(then=[7])) as conn, conn.subscribe_live("s") as events:
+    async with open_to_each(peer, second.serve(then=[5])) as conn, conn.subscribe_live("s") as events:
         assert await take(events.with_notices(), len(expected)) == expected
 
 

@@ -35,7 +35,7 @@ async def received(events):
     with trio.move_on_after(3):
         async for item in events.with_notices():
             if not isinstance(item, StreamMissing):
-                items.append(item if item == GAP else item.checkpoint)
+                items.append(item if item == GAP else item.checkpoint)  # noqa: PERF401 - the deadline ends the loop
     return items
 
 
@@ -138,6 +138,21 @@ async def test_a_jump_at_a_replaced_call_is_reported_once(node, conn, stored):
         before_reads(node, append)
         node.faults.reset_call("Streams/Read")
         assert await received(events) == [GAP, 4]
+
+
+@over_grpc
+async def test_a_recreation_is_no_gap_while_the_metadata_still_marks_the_stream_as_deleted(node, conn):
+    async def replace_metadata(_):
+        for mark in marks.pop(0):
+            await conn.append("$$prices", NewEvent("$metadata", b'{"$tb": %d}' % mark))
+
+    # The node replaces the first value that follows the mark of a soft delete.
+    marks = [[2**63 - 1], [1, 1]]
+    await soft_delete(conn)
+    async with conn.subscribe_live("prices") as events:
+        before_reads(node, replace_metadata)
+        await conn.append("prices", new_events(1))
+        assert await received(events) == [1]
 
 
 async def test_a_user_who_may_not_read_the_metadata_is_told_of_a_possible_gap(autojump_clock):

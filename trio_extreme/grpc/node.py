@@ -16,8 +16,8 @@ SAYS_CAUGHT_UP = (23, 10)
 """The first version whose subscriptions say when they have sent all stored events."""
 
 SILENT_GOSSIP = (
-    "A single server 20.10 never answers the first gRPC call, and gRPC is not supported before 22.10: connect to such a server "
-    "over TCP, with eventstore://HOST:1113 and the server option EnableExternalTcp"
+    "A single server 20.10 never answers the first gRPC call, and gRPC is not supported before 22.10: connect to "
+    "such a server over TCP, with eventstore://HOST:1113 and the server option EnableExternalTcp"
 )
 
 _VERSION = re.compile(r"([0-9]{1,4})\.([0-9]{1,4})")
