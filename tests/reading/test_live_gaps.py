@@ -1,6 +1,7 @@
 """A live subscription reports a possible gap wherever the numbers of its stream jump, and nowhere else."""
 
 from datetime import timedelta
+from itertools import count
 
 import pytest
 import trio
@@ -143,11 +144,14 @@ async def test_a_jump_at_a_replaced_call_is_reported_once(node, conn, stored):
 @over_grpc
 async def test_a_recreation_is_no_gap_while_the_metadata_still_marks_the_stream_as_deleted(node, conn):
     async def replace_metadata(_):
-        for mark in marks.pop(0):
-            await conn.append("$$prices", NewEvent("$metadata", b'{"$tb": %d}' % mark))
+        if next(reads) == 0:
+            await conn.delete_stream("prices", expected=ANY)
+        else:
+            # The first write recreates the stream, with another value.
+            for _ in range(2):
+                await conn.set_metadata("prices", StreamMetadata(truncate_before=1))
 
-    # The node replaces the first value that follows the mark of a soft delete.
-    marks = [[2**63 - 1], [1, 1]]
+    reads = count()
     await soft_delete(conn)
     async with conn.subscribe_live("prices") as events:
         before_reads(node, replace_metadata)

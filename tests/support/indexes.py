@@ -35,7 +35,7 @@ def define_index(monkeypatch):
 @asynccontextmanager
 async def open_with_tcp(version):
     """Yield a node, and a connection over TCP, which can write explicit transactions as an older server has done."""
-    with switched_on(version, has_tcp=True), trio.fail_after(3600):
+    with switched_on(version, has_tcp=True), trio.fail_after(120):
         async with (
             open_node(port=None, version=version) as node,
             open_connection(node.settings, connect=node.connect) as tcp,
@@ -55,11 +55,11 @@ async def in_log(conn, name, **options):
 
 
 async def read(conn, filter, **options):
-    positions = []
+    positions = {}
     async for event in conn.read_all(filter=filter, **options):
-        positions.append(event.position)
-        assert len(positions) < 60_000, "the read repeats its events"
-    return positions
+        assert event.position not in positions, "the read repeats its events"
+        positions[event.position] = None
+    return list(positions)
 
 
 async def follow(conn, filter, **options):
