@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.copying.helpers import consume, events
-from tests.support.other_clients import unchecked
+from tests.copying.helpers import consume, events, types
+from tests.support.other_clients import store_metadata, unchecked
 from trio_extreme import START, Filter, PersistentSettings, TrioExtremeError, open_admin
 
 
@@ -34,3 +34,19 @@ async def test_a_lower_stop_parks_events_again_only_on_older_servers(node, conn,
         for stop_at, numbers in [(3, [0, 1, 2]), (1, []), (None, again)]:
             await admin.replay_parked("a", "g", stop_at=stop_at)
             assert [event.number for event in await consume(conn, "a", "g")] == numbers
+
+
+@pytest.mark.parametrize("version", ["5.0", "26.1"])
+async def test_an_age_beyond_the_calendar_fails_reads(conn):
+    await conn.append("a", events("A"))
+    await store_metadata(conn, "a", b'"$maxAge":120000000000')
+    with pytest.raises(TrioExtremeError, match="un-representable"):
+        await types(conn, "a")
+
+
+@pytest.mark.parametrize(("version", "shown"), [("5.0", "AB"), ("23.10", "B")])
+async def test_only_an_overflow_voids_metadata_on_old_servers(conn, shown):
+    await conn.append("a", events(*"AB"))
+    for value, wanted in [(b"1e999", shown), (b'"1e999"', "B"), (b"Infinity", "B")]:
+        await store_metadata(conn, "a", b'"$maxCount":1', b'"x":' + value)
+        assert await types(conn, "a") == wanted

@@ -9,7 +9,7 @@ from typing import Any
 from trio_extreme.embedded.grpc.errors import stream_deleted
 from trio_extreme.embedded.requests.filters import Search
 from trio_extreme.embedded.storage.log import LogReadError, position_after
-from trio_extreme.embedded.storage.reading import StreamPage, StreamResult, read_backward, read_forward
+from trio_extreme.embedded.storage.reading import StreamPage, StreamResult, check_max_age, read_backward, read_forward
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition, Record
 from trio_extreme.embedded.storage.store import Store
 from trio_extreme.grpc.calls import CallFailed, Status
@@ -36,6 +36,10 @@ def stream_steps(store: Store, stream: str, number: int, count: int, *, backward
         raise _read_failed(store, "ReadStreamResult", "Error", reason)
     if not count:
         raise _read_failed(store, "ReadStreamResult", "Error", "maxCount should be positive. (Parameter 'maxCount')")
+    try:
+        check_max_age(store, stream)
+    except LogReadError as error:
+        raise _read_failed(store, "ReadStreamResult", "Error", str(error)) from error
     size = min(count, STEP)
     is_end = False
     while count and not is_end:

@@ -103,4 +103,6 @@ class Scavenge:
         if stream.startswith(META) or META + stream not in self._later:
             return self._store.metadata(stream)
         record = self._store.storage.event(META + stream, self._last_number(META + stream))
-        return parse_metadata(record.event.data) if record and record.event.data_content_type == JSON else NO_METADATA
+        if not record or record.event.data_content_type != JSON:
+            return NO_METADATA
+        return parse_metadata(record.event.data, obeys_overflow=self._store.version.obeys_overflow)

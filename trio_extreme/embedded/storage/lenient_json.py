@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
+from math import isinf
 from typing import Any
 
 _TOKEN = re.compile(r"""\s*([{}\[\],:]|"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'|[^\s{}\[\],:"'/]+)""", re.DOTALL)
@@ -30,6 +31,12 @@ def parse_object(data: bytes) -> dict[str, Any]:
     if not isinstance(document, dict):
         raise ValueError("an object was expected")  # noqa: TRY004 - one kind of error for all invalid data
     return document
+
+
+def has_overflow(data: bytes) -> bool:
+    """Return whether an object has a number such as `1e999`."""
+    words = _TOKEN.findall(data.decode("utf-8-sig", "replace"))
+    return any(re.fullmatch(r"-?[0-9]+(\.[0-9]*)?[eE]\+?[0-9]+", word) and isinf(float(word)) for word in words)
 
 
 def _tokenize(text: str) -> Iterator[str]:

@@ -178,7 +178,7 @@ class Store:
             if stream.startswith(META):
                 metadata = METASTREAM
             elif (last := self.storage.last_event(META + stream)) and (event := last.event).data_content_type == JSON:
-                metadata = parse_metadata(event.data)
+                metadata = parse_metadata(event.data, obeys_overflow=self.version.obeys_overflow)
             self._metadata.put(stream, metadata)
         return metadata
 
