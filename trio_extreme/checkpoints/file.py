@@ -17,6 +17,7 @@ from trio_extreme.checkpoints.file_lock import FileLock
 from trio_extreme.checkpoints.threads import RunSync, T, Ts, run_blocking
 from trio_extreme.errors import CheckpointError
 from trio_extreme.model.json_errors import line_of
+from trio_extreme.net.cleanup import defers_ctrl_c
 
 _MAX_FILE_SIZE = 64 * 1024 * 1024
 _LOCK_TIMEOUT = 2.0
@@ -97,6 +98,7 @@ class FileCheckpoints(Checkpoints):
                 if not self._holders:
                     self._file_lock.release()
 
+    @defers_ctrl_c
     async def _remove_holder(self) -> None:
         with trio.CancelScope(shield=True):
             async with lock_across_runs(self):

@@ -85,9 +85,9 @@ async def connect_to_any(addresses: Sequence[AddressInfo], name: str) -> trio.So
         cause = ExceptionGroup("the attempts", errors) if errors else None
         raise OSError(f"all attempts to connect to {name} failed") from cause
     finally:
-        with trio.CancelScope(shield=True):  # noqa: ASYNC912 - usually no other attempt has succeeded
-            for stream in opened:
-                await trio.aclose_forcefully(stream)
+        # Without a wait, at which Ctrl-C could leave the other sockets open.
+        for stream in opened:
+            stream.socket.close()
 
 
 def _host_and_port(address: AddressInfo) -> tuple[str, int]:

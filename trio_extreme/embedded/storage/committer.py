@@ -21,6 +21,7 @@ import trio
 from trio_extreme.embedded.storage.sqlite_storage import SqliteStorage
 from trio_extreme.embedded.storage.storage import MemoryStorage, Storage, StorageError
 from trio_extreme.embedded.versions import ServerVersion
+from trio_extreme.net.cleanup import defers_ctrl_c
 from trio_extreme.wire.commands import Command
 
 _Result = TypeVar("_Result")
@@ -67,8 +68,13 @@ async def open_storage(
     try:
         yield storage
     finally:
-        with trio.move_on_after(_CLOSING_TIME, shield=True):
-            await run_sync(storage.close)
+        await _close(storage, run_sync)  # noqa: ASYNC102 - it shields itself
+
+
+@defers_ctrl_c
+async def _close(storage: SqliteStorage, run_sync: RunSync) -> None:
+    with trio.move_on_after(_CLOSING_TIME, shield=True):
+        await run_sync(storage.close)
 
 
 class Committer:

@@ -7,6 +7,8 @@ from contextlib import contextmanager
 
 import trio
 
+from trio_extreme.net.cleanup import defers_ctrl_c
+
 
 class Control:
     """The open requests of one listener. The task that makes a request also sets the stop signal of the run."""
@@ -74,6 +76,7 @@ class Control:
         """Wait until a change is noted, unless one was noted since the last `take_change`."""
         await self._changed.wait()
 
+    @defers_ctrl_c
     async def end_patch(self) -> None:
         """Cancel a patch before its connection is closed. Wait for its end, even if this call is cancelled."""
         while self._patch is not None:

@@ -18,6 +18,7 @@ from trio_extreme.checkpoints.drivers.base import Connection, Unreachable
 from trio_extreme.checkpoints.drivers.callers import find_loop, until_loop_runs
 from trio_extreme.checkpoints.sql.errors import IN_FAILED_TRANSACTION, code_of, first_line
 from trio_extreme.errors import CheckpointError
+from trio_extreme.net.cleanup import defers_ctrl_c
 
 _HEARTBEATS_PER_TIMEOUT = 4
 _HEARTBEAT_DELAY = 0.05
@@ -157,8 +158,14 @@ async def _fetch_soon(connection: Connection, sql: str, seconds: float) -> list[
                 await job.done.wait()
         finally:
             if not job.done.is_set():
-                connection.cut("the pool is full")
-                with trio.CancelScope(shield=True):
-                    await job.done.wait()
+                await _give_up(connection, job.done)  # noqa: ASYNC102 - it is shielded
         return job.result()
     return None
+
+
+@defers_ctrl_c
+async def _give_up(connection: Connection, done: trio.Event) -> None:
+    """Cut a connection, and wait until its thread has stopped using it, so that it can be closed."""
+    connection.cut("the pool is full")
+    with trio.CancelScope(shield=True):
+        await done.wait()
