@@ -5,6 +5,7 @@ import inspect
 import re
 import subprocess
 import sys
+from contextlib import contextmanager
 from importlib import import_module
 from pathlib import Path
 
@@ -41,13 +42,24 @@ def parameters_in(node):
     return [each.arg for each in named]
 
 
+@contextmanager
+def naming_the_generator():
+    try:
+        yield
+    except (AssertionError, KeyError, FileNotFoundError) as error:
+        error.add_note("The .pyi files are generated: run `nox -s generate`, or `python -m tests.faces.stubs`.")
+        raise
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("name", FACES)
+@naming_the_generator()
 def test_the_stub_is_current(name):
-    assert path_of(name).read_text("utf-8") == Stub(name).text(), "run python -m tests.faces.stubs"
+    assert path_of(name).read_text("utf-8") == Stub(name).text()
 
 
 @pytest.mark.parametrize("name", FACES)
+@naming_the_generator()
 def test_the_stub_has_the_names_and_signatures_of_the_face(name):
     face, stub = import_module(f"trio_extreme.{name}"), ast.parse(path_of(name).read_text("utf-8")).body
     classes = {each.name: each for each in stub if isinstance(each, ast.ClassDef)}
