@@ -3,7 +3,7 @@
 import asyncio
 from types import SimpleNamespace
 
-from tests.faces.using import AIO, in_face, until, write
+from tests.faces.using import AIO, PATIENCE, in_face, until, write
 from trio_extreme import STOP, MemoryCheckpoints, aio
 
 
@@ -38,7 +38,8 @@ async def test_stop_ends_a_run_although_the_server_does_not_respond(face, server
 
     server.call(lambda node: node.faults.resume())
     listener.stop()
-    await run()
+    async with face.fail_after(PATIENCE):
+        await run()
     assert handled == [0]
     await face.do(conn.close())
 
@@ -54,7 +55,7 @@ async def test_stop_ends_twenty_runs_that_have_only_taken_their_first_step(setti
     listeners = [aio.GroupListener(conn, "people", "group", ignore) for _ in range(20)]
     # First on an unused connection, and then on an open one.
     for _ in range(2):
-        async with asyncio.TaskGroup() as tasks:
+        async with asyncio.timeout(PATIENCE), asyncio.TaskGroup() as tasks:
             for listener in listeners:
                 tasks.create_task(listener.run())
                 await asyncio.sleep(0)
@@ -78,4 +79,26 @@ async def test_resume_does_not_overtake_pause(settings):
     running = asyncio.create_task(listener.run())
     await until(AIO, running.done)
     await running
+    await conn.close()
+
+
+@in_face
+async def test_nor_does_it_while_the_calls_that_waited_for_the_opening_still_queue(server, settings):
+    async def handle(_):
+        return STOP
+
+    write(settings, 1)
+    conn = aio.open_connection(settings)
+    listener = aio.Listener(conn, "people", handle, checkpoints=MemoryCheckpoints())
+    server.call(lambda node: node.faults.pause())
+    async with asyncio.timeout(PATIENCE), asyncio.TaskGroup() as tasks:
+        pings = [tasks.create_task(conn.ping()) for _ in range(300)]
+        pausing = tasks.create_task(listener.pause())
+        await asyncio.sleep(0)
+        server.call(lambda node: node.faults.resume())
+        await pings[0]
+        listener.resume()
+        await pausing
+        # A listener that is still paused would never end.
+        await listener.run()
     await conn.close()

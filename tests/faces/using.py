@@ -1,18 +1,24 @@
 """Ways to write one test for both faces, and to look at what a face has done."""
 
 import asyncio
+import signal
 import threading
 import time
 from concurrent.futures import Future
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from functools import wraps
 from types import SimpleNamespace
+
+import pytest
 
 from tests.support.helpers import new_events
 from trio_extreme import START, NewEvent, PersistentSettings, aio, blocking
 
 PATIENCE = 30
 """Seconds after which a test gives up waiting."""
+
+DEADLINE = 75
+"""Seconds for a whole test. With `PATIENCE` for its fixtures, it fails before `faulthandler_timeout` ends the run."""
 
 
 class Aio:
@@ -28,7 +34,7 @@ class Aio:
         async def watched():
             errors = []
             asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))
-            async with asyncio.timeout(3 * PATIENCE):
+            async with asyncio.timeout(DEADLINE):
                 await coroutine
             assert (errors, asyncio.all_tasks()) == ([], {asyncio.current_task()})
 
@@ -127,9 +133,32 @@ class Blocking:
 AIO, BLOCKING = Aio(), Blocking()
 
 
+@contextmanager
+def alarm_after(seconds):
+    """Fail if blocking code takes too long. A cancel scope would change the calls that are tested."""
+    if not hasattr(signal, "SIGALRM"):
+        # On Windows, only `faulthandler_timeout` ends such a test.
+        yield
+        return
+    previous = signal.signal(signal.SIGALRM, lambda *_: pytest.fail(f"the test has not ended after {seconds} seconds"))
+    signal.alarm(seconds)
+    try:
+        yield
+    finally:
+        signal.alarm(0)
+        signal.signal(signal.SIGALRM, previous)
+
+
 def in_face(test):
     """Run a coroutine function as a test, in the way of its argument `face`, or else under asyncio."""
-    return wraps(test)(lambda **fixtures: fixtures.get("face", AIO).run(test(**fixtures)))
+
+    @wraps(test)
+    def run(**fixtures):
+        face = fixtures.get("face", AIO)
+        with alarm_after(DEADLINE) if face is BLOCKING else nullcontext():
+            return face.run(test(**fixtures))
+
+    return run
 
 
 def in_thread(function, *args):

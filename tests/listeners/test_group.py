@@ -158,12 +158,13 @@ async def test_stop_leaves_the_event_for_the_next_run(conn, how):
 async def test_stop_lets_the_handlers_finish(conn):
     seen = Seen(seconds=lambda _: 2)
     listener = listen(conn, seen, concurrency=2)
-    async with trio.open_nursery() as nursery:
-        await nursery.start(listener.run)
-        with pytest.raises(trio.BusyResourceError, match="runs already"):
-            await listener.run()
-        await trio.sleep(1)
-        listener.stop()
+    with trio.fail_after(60):
+        async with trio.open_nursery() as nursery:
+            await nursery.start(listener.run)
+            with pytest.raises(trio.BusyResourceError, match="runs already"):
+                await listener.run()
+            await trio.sleep(1)
+            listener.stop()
     assert sorted(seen.checkpoints) == [0, 1]
     assert repr(listener) == f"<GroupListener '{unique('jobs')}::g': stopped, 2 events handled>"
     await run_for(listener, 100)
@@ -194,16 +195,17 @@ async def test_cancelling_acks_no_unfinished_event(conn):
 async def test_it_waits_for_a_server_that_is_away_and_says_so(node, conn, seen):
     listener = listen(conn, seen)
     node.faults.kill(100)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(listener.run)
-        await trio.sleep(90)
-        assert listener.status.state is ListenerState.OFFLINE
-        await seen.wait_for(JOBS)
-        assert listener.status.state is ListenerState.LIVE
-        node.faults.kill(5)
-        await trio.sleep(1)
-        assert listener.status.state is ListenerState.OFFLINE
-        listener.stop()
+    with trio.fail_after(300):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(listener.run)
+            await trio.sleep(90)
+            assert listener.status.state is ListenerState.OFFLINE
+            await seen.wait_for(JOBS)
+            assert listener.status.state is ListenerState.LIVE
+            node.faults.kill(5)
+            await trio.sleep(1)
+            assert listener.status.state is ListenerState.OFFLINE
+            listener.stop()
 
 
 @pytest.mark.server
