@@ -3,6 +3,7 @@
 import pytest
 import trio
 
+from trio_extreme import ConnectFailed, ConnectionClosed
 from trio_extreme.net.nursery import _raise_single, open_plain_nursery
 
 
@@ -132,3 +133,13 @@ async def test_cancelled_alone_is_raised_as_it_is():
         with pytest.raises(trio.Cancelled) as info:
             _raise_single(BaseExceptionGroup("of a nursery", [seen.value]))
         assert info.value is seen.value
+
+
+@pytest.mark.parametrize("kind", [ConnectionClosed, ConnectFailed])
+async def test_the_end_of_a_connection_is_one_error_in_any_number_of_tasks(kind):
+    with pytest.raises(kind):
+        await run_together(kind("ended"), kind("ended"), body=kind("ended"))
+    with pytest.RaisesGroup(kind, kind):
+        await run_together(kind("the source"), kind("the target"))
+    with pytest.RaisesGroup(kind, ValueError):
+        await run_together(kind("ended"), ValueError("ended"))
