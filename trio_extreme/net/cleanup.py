@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial, wraps
 from typing import Any, ParamSpec
 
-from trio.lowlevel import current_root_task, current_task
+from trio.lowlevel import current_root_task, current_task, enable_ki_protection
 
 from trio_extreme.net.nursery import open_plain_nursery
 
@@ -21,19 +21,21 @@ P = ParamSpec("P")
 
 
 def defers_ctrl_c(cleanup: Callable[P, Awaitable[None]]) -> Callable[P, Coroutine[Any, Any, None]]:
-    """Raise a `KeyboardInterrupt` that arrives during the waits of `cleanup` only after that function has ended.
+    """Raise a `KeyboardInterrupt` that arrives during `cleanup` only after that function has ended.
 
     The function must shield itself and end soon. It may run in another task than its caller.
     """
+    protected = enable_ki_protection(cleanup)
 
     @wraps(cleanup)
+    @enable_ki_protection
     async def deferring(*args: P.args, **options: P.kwargs) -> None:  # noqa: ASYNC910 - the cleanup waits
         if _may_be_main_task():
             # The end of a nursery waits for its tasks, even after Ctrl-C.
             async with open_plain_nursery() as nursery:
-                nursery.start_soon(partial(cleanup, *args, **options))
+                nursery.start_soon(partial(protected, *args, **options))
         else:
-            await cleanup(*args, **options)
+            await protected(*args, **options)
 
     return deferring
 

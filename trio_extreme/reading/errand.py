@@ -76,6 +76,7 @@ class Errand(Generic[T]):
             with trio.CancelScope(shield=True):
                 await self._done.wait()
 
+    @trio.lowlevel.enable_ki_protection
     async def _work(self, step: Callable[[], Awaitable[T]], scope: trio.CancelScope, done: trio.Event) -> None:
         try:
             with scope:

@@ -19,6 +19,7 @@ from trio_extreme.checkpoints.drivers.callers import find_loop, until_loop_runs
 from trio_extreme.checkpoints.sql.errors import IN_FAILED_TRANSACTION, code_of, first_line
 from trio_extreme.errors import CheckpointError
 from trio_extreme.net.cleanup import defers_ctrl_c
+from trio_extreme.net.nursery import open_plain_nursery
 
 _HEARTBEATS_PER_TIMEOUT = 4
 _HEARTBEAT_DELAY = 0.05
@@ -82,7 +83,7 @@ class Heartbeat:
 
     async def check(self) -> None:
         """Send one heartbeat, and cut the connection if the server is gone."""
-        async with trio.open_nursery() as nursery:
+        async with open_plain_nursery() as nursery:
             nursery.start_soon(self._cut_if_server_is_gone)
             await self._send()
             nursery.cancel_scope.cancel()

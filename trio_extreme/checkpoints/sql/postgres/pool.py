@@ -30,6 +30,7 @@ from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.checkpoints.sql.postgres.setup import SetupBlocked
 from trio_extreme.checkpoints.transactional import StalePlan
 from trio_extreme.errors import TrioExtremeError
+from trio_extreme.net.cleanup import defers_ctrl_c
 from trio_extreme.net.nursery import open_plain_nursery
 
 _CONNECTION_WAIT = 1.0
@@ -266,10 +267,12 @@ class PoolShare:
             is_usable = is_conflict(error) or isinstance(error, StalePlan)
             raise
         finally:
-            if session in self._beating:
-                # Cancelling the heartbeat later could hit the transaction of another listener.
-                await self._end_heartbeat(session)  # noqa: ASYNC102 - it is shielded
-            self._give_back(session, is_usable=is_usable and session.is_idle)
+            try:
+                if session in self._beating:
+                    # Cancelling the heartbeat later could hit the transaction of another listener.
+                    await self._end_heartbeat(session, self._beating[session])  # noqa: ASYNC102 - it is shielded
+            finally:
+                self._give_back(session, is_usable=is_usable and session.is_idle)
 
     @contextmanager
     def try_retry_slot(self) -> Iterator[bool]:
@@ -400,8 +403,9 @@ class PoolShare:
         finally:
             self._beating.pop(session).set()
 
-    async def _end_heartbeat(self, session: PostgresSession) -> None:
+    @defers_ctrl_c
+    async def _end_heartbeat(self, session: PostgresSession, ended: trio.Event) -> None:
         with trio.move_on_after(_CONNECTION_WAIT, shield=True):
-            await self._beating[session].wait()
+            await ended.wait()
             return
         session.connection.cut("a heartbeat got no answer")
