@@ -41,7 +41,7 @@ def sweep_in(postgres, name, stride):
         # A login that was given up is closed by its thread.
         await eventually(lambda: not sockets_to(postgres.port))
 
-    sweep(program, TCP, Disturbance.CTRL_C_TWICE, stride=stride, is_real_time=True)
+    sweep(program, TCP, Disturbance.CTRL_C_REPEATEDLY, stride=stride, is_real_time=True)
 
 
 @pytest.mark.usefixtures("dsn")
@@ -52,6 +52,6 @@ def test_a_second_ctrl_c_does_not_interrupt_the_rollback(postgres):
 @pytest.mark.long
 @pytest.mark.usefixtures("dsn")
 @pytest.mark.parametrize("name", PROGRAMS)
-def test_ctrl_c_twice(postgres, name):
+def test_ctrl_c_repeatedly(postgres, name):
     # Partitions have 200 steps, and each trial needs several logins.
     sweep_in(postgres, name, 7 if name == "partitions" else 1)

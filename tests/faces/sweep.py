@@ -143,7 +143,7 @@ PROGRAMS = {each.__name__: each for each in (subscribe_persistent, listener, gro
 def sweep(face, settings, program, stride):
     sockets = open_sockets()
     for step in count(1, stride):
-        print("step", step, flush=True)  # noqa: T201 - for the report of a failure
+        print("step", step, flush=True)  # For the report of a failure
         faulthandler.dump_traceback_later(2 * PATIENCE, exit=True)
         trial = Trial(face, settings, step)
         with blocking.open_connection(settings) as conn:

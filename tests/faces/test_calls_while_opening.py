@@ -1,9 +1,10 @@
 """`stop` and `resume` do not wait for Trio's thread, but must not overtake calls that wait for the connection."""
 
 import asyncio
+from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
-from tests.faces.using import AIO, PATIENCE, in_face, until, write
+from tests.faces.using import PATIENCE, in_face, until, write
 from trio_extreme import STOP, MemoryCheckpoints, aio
 
 
@@ -48,50 +49,55 @@ async def ignore(_):
     pass
 
 
+async def stop(_):
+    return STOP
+
+
+@asynccontextmanager
+async def unused_connection(settings):
+    """Yield a connection that has not begun to open. The block has a deadline, because a lost call makes it hang."""
+    conn = aio.open_connection(settings)
+    try:
+        async with asyncio.timeout(PATIENCE):
+            yield conn
+    finally:
+        await conn.close()  # noqa: ASYNC102 - no Trio
+
+
 @in_face
 async def test_stop_ends_twenty_runs_that_have_only_taken_their_first_step(settings):
     write(settings, 1, group=True)
-    conn = aio.open_connection(settings)
-    listeners = [aio.GroupListener(conn, "people", "group", ignore) for _ in range(20)]
-    # First on an unused connection, and then on an open one.
-    for _ in range(2):
-        async with asyncio.timeout(PATIENCE), asyncio.TaskGroup() as tasks:
-            for listener in listeners:
-                tasks.create_task(listener.run())
-                await asyncio.sleep(0)
-                listener.stop()
-        await conn.ping()
-    await conn.close()
+    async with unused_connection(settings) as conn:
+        listeners = [aio.GroupListener(conn, "people", "group", ignore) for _ in range(20)]
+        # First on an unused connection, and then on an open one.
+        for _ in range(2):
+            async with asyncio.TaskGroup() as tasks:
+                for listener in listeners:
+                    tasks.create_task(listener.run())
+                    await asyncio.sleep(0)
+                    listener.stop()
+            await conn.ping()
 
 
 @in_face
 async def test_resume_does_not_overtake_pause(settings):
-    async def handle(_):
-        return STOP
-
     write(settings, 1)
-    conn = aio.open_connection(settings)
-    listener = aio.Listener(conn, "people", handle, checkpoints=MemoryCheckpoints())
-    pausing = asyncio.create_task(listener.pause())
-    await asyncio.sleep(0)
-    listener.resume()
-    await pausing
-    running = asyncio.create_task(listener.run())
-    await until(AIO, running.done)
-    await running
-    await conn.close()
+    async with unused_connection(settings) as conn:
+        listener = aio.Listener(conn, "people", stop, checkpoints=MemoryCheckpoints())
+        pausing = asyncio.create_task(listener.pause())
+        await asyncio.sleep(0)
+        listener.resume()
+        await pausing
+        # A listener that is still paused would never end.
+        await listener.run()
 
 
 @in_face
-async def test_nor_does_it_while_the_calls_that_waited_for_the_opening_still_queue(server, settings):
-    async def handle(_):
-        return STOP
-
+async def test_resume_does_not_overtake_a_pause_that_still_queues_after_the_opening(server, settings):
     write(settings, 1)
-    conn = aio.open_connection(settings)
-    listener = aio.Listener(conn, "people", handle, checkpoints=MemoryCheckpoints())
     server.call(lambda node: node.faults.pause())
-    async with asyncio.timeout(PATIENCE), asyncio.TaskGroup() as tasks:
+    async with unused_connection(settings) as conn, asyncio.TaskGroup() as tasks:
+        listener = aio.Listener(conn, "people", stop, checkpoints=MemoryCheckpoints())
         pings = [tasks.create_task(conn.ping()) for _ in range(300)]
         pausing = tasks.create_task(listener.pause())
         await asyncio.sleep(0)
@@ -99,6 +105,4 @@ async def test_nor_does_it_while_the_calls_that_waited_for_the_opening_still_que
         await pings[0]
         listener.resume()
         await pausing
-        # A listener that is still paused would never end.
         await listener.run()
-    await conn.close()

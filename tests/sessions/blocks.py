@@ -1,12 +1,13 @@
 """A program for each public block, for `sweep.py`. Each prepares, has its block disturbed, and checks the data."""
 
+from dataclasses import replace
 from functools import partial
 
 import trio
 
 from tests.faces.using import handled_by
 from tests.sessions.actions import GROUP
-from tests.sessions.sweep import SIZE, STREAM, eventually
+from tests.sessions.sweep import SIZE, STREAM, Disturbance, eventually
 from tests.support.helpers import new_events
 from trio_extreme import (
     ANY,
@@ -59,6 +60,12 @@ async def work_through(trial, block):
                 await work(trial, event)
                 if len(set(trial.handled)) == SIZE:
                     break
+
+
+async def create_group(trial):
+    # Servers keep a gRPC consumer whose link is cut while it joins. Only the timeout frees its events.
+    may_linger = trial.disturbance is Disturbance.CUT and trial.node.settings.grpc
+    await trial.conn.create_persistent(STREAM, "group", replace(GROUP, message_timeout=0.5) if may_linger else GROUP)
 
 
 async def check_acks(trial):
@@ -179,7 +186,7 @@ async def subscribe_all_live(trial):
 
 
 async def subscribe_persistent(trial):
-    await trial.conn.create_persistent(STREAM, "group", GROUP)
+    await create_group(trial)
     await trial.disturb(partial(work_through, trial, trial.conn.subscribe_persistent(STREAM, "group", auto_ack=True)))
     await check_acks(trial)
 
@@ -225,16 +232,16 @@ async def listener_with_sqlite(trial):
 
 
 async def store_transaction(trial, store=None):
-    """The store stays usable after a disturbed transaction, which has committed all or nothing."""
+    """The holder's connection stays usable after a disturbed transaction, which has committed all or nothing."""
 
     async def part():
-        async with store.begin(STREAM) as db:
+        async with store.transaction(STREAM, None, "0") as db:
             await change_and_undo(trial, None, db)
 
     store = store or SqliteCheckpoints(trial.folder / "model.db", setup=SETUP)
     async with store.hold(STREAM):
         await trial.disturb(part)
-        async with store.begin(STREAM) as db:
+        async with store.transaction(STREAM, await store.load(STREAM), "1") as db:
             assert await db.fetchall("SELECT number FROM seen") == []
 
 
@@ -259,7 +266,7 @@ async def patch(trial, store=None, **options):
 
 
 async def group_listener(trial):
-    await trial.conn.create_persistent(STREAM, "group", GROUP)
+    await create_group(trial)
     handle = partial(work_and_stop, trial)
     await trial.disturb(GroupListener(trial.conn, STREAM, "group", handle, concurrency=2, on_error=None).run)
     await check_acks(trial)
@@ -286,7 +293,7 @@ async def fanout_listener(trial):
 
 
 async def running_group_listener(trial):
-    await trial.conn.create_persistent(STREAM, "group", GROUP)
+    await create_group(trial)
     each = GroupListener(trial.conn, STREAM, "group", partial(work, trial), on_error=None)
     await serve(trial, each, partial(eventually, lambda: len(set(trial.handled)) == SIZE))
     await check_acks(trial)

@@ -40,8 +40,8 @@ class Disturbance(Enum):
     CLOSE = "close"
     CUT = "cut"
     CTRL_C = "ctrl_c"
-    #: The second one interrupts the cleanup after the first.
-    CTRL_C_TWICE = "ctrl_c_twice"
+    #: Further signals interrupt each wait of the cleanup.
+    CTRL_C_REPEATEDLY = "ctrl_c_repeatedly"
 
 
 class BodyFailed(Exception):
@@ -80,21 +80,28 @@ def press_ctrl_c():
 def run_in_main_task(program, *, is_real_time=False):
     """Run a program that sends Ctrl-C to itself. Fail if it hangs, or leaves a task or a socket."""
     clock = RealClock() if is_real_time else MockClock(autojump_threshold=0)
+    hangs = []
 
-    async def abort_hanging_run(main):
+    async def abort_hanging_run(main, scope):
         await trio.sleep(PATIENCE)
         stack = "".join(StackSummary.extract(main.iter_await_frames()).format())
-        message = f"the program hangs, with the tasks {client_tasks()}, at\n{stack}"
+        hangs.append(f"the program hangs, with the tasks {client_tasks()}, at\n{stack}")
+        scope.cancel()
+        await trio.sleep(PROMPTLY)
 
         def fail(deadline):
-            raise AssertionError(message)
+            raise AssertionError(hangs[0])
 
         # No cancellation ends a shielded task, but an error of the clock ends the whole run.
         clock.deadline_to_sleep_time = fail
 
     async def watched():
-        trio.lowlevel.spawn_system_task(abort_hanging_run, trio.lowlevel.current_task())
-        await program()
+        try:
+            with trio.CancelScope() as scope:
+                trio.lowlevel.spawn_system_task(abort_hanging_run, trio.lowlevel.current_task(), scope)
+                await program()
+        finally:
+            assert not hangs, hangs[0]
 
     with default_ctrl_c():
         try:
@@ -123,8 +130,8 @@ class Trial(trio.abc.Instrument):
         #: The numbers of the events whose handling has finished.
         self.handled = []
         self._steps_left = step
-        # Trying each pair of steps would take hours. Neighbouring steps mostly interrupt the same wait, and vary this.
-        self._waits_until_second = 1 + step % 4
+        # Neighbouring steps mostly interrupt the same wait, so each second one lets the cleanup get further.
+        self._waits_until_second = 1 + step % 2
         self._scope = trio.CancelScope()
         self._bodies = []
         self._has_raised = False
@@ -175,7 +182,7 @@ class Trial(trio.abc.Instrument):
 
     def _check_outcome(self, error, may_raise):
         match self.disturbance if self.is_disturbed else None:
-            case Disturbance.CTRL_C | Disturbance.CTRL_C_TWICE:
+            case Disturbance.CTRL_C | Disturbance.CTRL_C_REPEATEDLY:
                 is_right = isinstance(error, KeyboardInterrupt)
             case Disturbance.RAISE if self._has_raised:
                 is_right = isinstance(error, BodyFailed)
@@ -193,9 +200,9 @@ class Trial(trio.abc.Instrument):
         if self._steps_left == 0:
             self.is_disturbed = True
             self._strike()
-        elif self.is_disturbed and self.disturbance is Disturbance.CTRL_C_TWICE and task is self._main:
+        elif self.is_disturbed and self.disturbance is Disturbance.CTRL_C_REPEATEDLY and task is self._main:
             self._waits_until_second -= 1
-            if self._waits_until_second == 0:
+            if self._waits_until_second <= 0:
                 press_ctrl_c()
 
     def _strike(self):

@@ -145,6 +145,7 @@ def test_ctrl_c_in_a_periodic_task_ends_the_listeners(name):
     sweep_calls(partial(serve, TCP), lambda task: task.endswith(name), 5)
 
 
+@pytest.mark.parametrize("version", [TCP, GRPC])
 def test_ctrl_c_while_a_request_is_submitted_arrives_as_such(version):
     async def program(press):
         async with (

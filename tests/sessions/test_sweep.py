@@ -97,7 +97,7 @@ def test_every_step(program, version, disturbance):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("disturbance", [Disturbance.CANCEL, Disturbance.CTRL_C_TWICE])
+@pytest.mark.parametrize("disturbance", [Disturbance.CANCEL, Disturbance.CTRL_C_REPEATEDLY])
 @pytest.mark.parametrize(
     ("program", "version"),
     [
