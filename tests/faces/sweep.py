@@ -10,6 +10,7 @@ import signal
 import sys
 import threading
 import time
+from contextlib import suppress
 from functools import partial
 from itertools import count
 from unittest.mock import patch
@@ -47,7 +48,9 @@ class Trial(trio.abc.Instrument):
         if next(self._steps) not in self._targets:
             return
         if self.face is AIO:
-            self._loop.call_soon_threadsafe(self._press_in_loop)
+            # The last steps can come after the end of the loop.
+            with suppress(RuntimeError):
+                self._loop.call_soon_threadsafe(self._press_in_loop)
         else:
             wait_until(lambda: not self._is_running or is_main_thread_waiting())
             if self._is_running:
@@ -85,11 +88,11 @@ class Trial(trio.abc.Instrument):
             db.rows.append(event.number)
         await self.face.do(conn.ping())
         self.handled.append(event.number)
-        return STOP if event.number == NUMBERS[-1] else None
 
-    def handler(self, conn):
+    def handler(self, conn, stop_at=NUMBERS[-1]):
         async def handle(event, db=None):
-            return await self.work(conn, event, db)
+            await self.work(conn, event, db)
+            return STOP if event.number == stop_at else None
 
         return self.face.function(handle)
 
@@ -132,7 +135,7 @@ async def group_listener(trial, conn):
 
 async def run_listeners(trial, conn):
     face = trial.face
-    each = face.module.Listener(conn, trial.stream, trial.handler(conn), checkpoints=trial.store)
+    each = face.module.Listener(conn, trial.stream, trial.handler(conn, stop_at=None), checkpoints=trial.store)
     async with face.block(face.module.run_listeners(each)):
         await face.do(each.catch_up())
 

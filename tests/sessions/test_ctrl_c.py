@@ -160,7 +160,7 @@ def test_ctrl_c_while_a_request_is_submitted_arrives_as_such(version):
 
 
 @pytest.mark.parametrize("version", [GRPC])
-async def test_ctrl_c_can_interrupt_get_credentials_in_the_task_of_a_subscription(node):
+async def test_ctrl_c_can_interrupt_get_credentials_in_the_task_of_a_reader(node):
     passwords = ["changeit", "renewed"]
     protections = []
 
@@ -170,11 +170,13 @@ async def test_ctrl_c_can_interrupt_get_credentials_in_the_task_of_a_subscriptio
 
     settings = node.settings.replace(username="", password="", get_credentials=get_credentials)
     async with open_connection(settings, connect=node.connect) as conn:
-        await conn.append("people", new_events(10))
-        async with conn.subscribe("people", page_size=1) as events:
-            async with open_admin(node.settings, connect=node.connect) as admin:
-                await admin.reset_password("admin", "renewed")
-            with trio.move_on_after(5):
-                async for _ in events:
-                    pass
+        await conn.append("people", NewEvent("t"))
+        async with open_admin(node.settings, connect=node.connect) as admin:
+            await admin.reset_password("admin", "renewed")
+        async with conn.read_stream("people") as events:
+            # After a cancelled wait, a task of the connection reads the page.
+            node.faults.pause(1)
+            with trio.move_on_after(0.5):
+                await anext(events)
+            await anext(events)
     assert protections == [False, False]

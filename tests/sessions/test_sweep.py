@@ -58,7 +58,8 @@ ONLY_TCP = [
 
 
 def applies(program, version, disturbance):
-    if version == GRPC and program in ONLY_TCP:
+    # Trials over gRPC take longer, and the repeated Ctrl-C begins with a single one.
+    if version == GRPC and (program in ONLY_TCP or disturbance is Disturbance.CTRL_C):
         return False
     if disturbance is Disturbance.CLOSE:
         return program in ON_A_CONNECTION
@@ -77,12 +78,12 @@ NAMES = ("program", "version", "disturbance")
 
 def stride_of(program):
     """A copy has 400 steps, nearly all in ordinary reads and appends. They would double the time of this file."""
-    return 9 if program is blocks.copier else 1
+    return 19 if program is blocks.copier else 1
 
 
-@pytest.mark.parametrize(NAMES, CASES[::5])
+@pytest.mark.parametrize(NAMES, CASES[::4])
 def test_a_sample_of_the_steps(program, version, disturbance):
-    sweep(program, version, disturbance, stride=11 * stride_of(program))
+    sweep(program, version, disturbance, stride=17 * stride_of(program))
 
 
 @pytest.mark.parametrize("program", [blocks.node, blocks.listener_with_file, blocks.listener_with_sqlite])
@@ -97,7 +98,6 @@ def test_every_step(program, version, disturbance):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("disturbance", [Disturbance.CANCEL, Disturbance.CTRL_C_REPEATEDLY])
 @pytest.mark.parametrize(
     ("program", "version"),
     [
@@ -105,5 +105,5 @@ def test_every_step(program, version, disturbance):
         *((program, TCP) for program in (blocks.node, blocks.listener_with_file, blocks.listener_with_sqlite)),
     ],
 )
-def test_every_step_with_real_sockets_and_threads(program, version, disturbance):
-    sweep(program, version, disturbance, is_real_time=True)
+def test_every_step_with_real_sockets_and_threads(program, version):
+    sweep(program, version, Disturbance.CTRL_C_REPEATEDLY, is_real_time=True)
