@@ -114,7 +114,7 @@ class TrioThread:
     @property
     def is_inherited(self) -> bool:
         # uWSGI forks without running the hooks of `os.register_at_fork`.
-        if self.state is not State.INHERITED and self._process != os.getpid():
+        if self._process != os.getpid() and self.state is not State.INHERITED:
             _disown_inherited()
         return self.state is State.INHERITED
 

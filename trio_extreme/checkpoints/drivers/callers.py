@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, ClassVar, Protocol
@@ -29,6 +29,10 @@ class Caller(Protocol):
 
     def visit_handlers(self, function: Callable[[], Awaitable[Any]], *, is_concurrent: bool = False) -> Awaitable[Any]:
         """Like `visit`, but the function can call a listener's handler, which then runs there without a detour."""
+        ...
+
+    def call_in_turn(self, calls: Iterable[tuple[Any, Any]], db: Any) -> Awaitable[Any]:
+        """Inside `visit_handlers`, call each function with its event and `db`, until one returns STOP."""
         ...
 
 
