@@ -138,7 +138,7 @@ def _ratio(ours: list[float], *theirs: list[float]) -> str:
     return f"{median(ratios):.2f} ({min(ratios):.2f}–{max(ratios):.2f})"
 
 
-async def _relay(port: int) -> None:
+async def _relay(port: int, delay: float) -> None:
     """Pass connections on to this port with a delay, until the parent process closes our input."""
 
     async def carry(source: trio.abc.Stream, target: trio.abc.Stream, nursery: trio.Nursery) -> None:
@@ -154,7 +154,7 @@ async def _relay(port: int) -> None:
         nursery.start_soon(deliver)
         with put, suppress(trio.BrokenResourceError):
             while data := await source.receive_some(1 << 20):
-                put.send_nowait((trio.current_time() + DELAY / 2, data))
+                put.send_nowait((trio.current_time() + delay / 2, data))
 
     async def serve(client: trio.abc.Stream) -> None:
         async with await trio.open_tcp_stream("127.0.0.1", port) as server, trio.open_nursery() as nursery:
@@ -214,6 +214,7 @@ def _main() -> None:
     parser.add_argument("--compression", action="store_true", help="measure gzip instead")
     parser.add_argument("--serve", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("--relay", type=int, help=argparse.SUPPRESS)
+    parser.add_argument("--delay", type=float, default=DELAY, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
     if arguments.serve:
         with serve_event_store() as server:
@@ -221,7 +222,7 @@ def _main() -> None:
             # The parent process holds the other end.
             sys.stdin.read()
     elif arguments.relay:
-        trio.run(_relay, arguments.relay)
+        trio.run(_relay, arguments.relay, arguments.delay)
     elif arguments.compression:
         _measure_compression()
     else:

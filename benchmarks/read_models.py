@@ -1,4 +1,4 @@
-"""`python -m benchmarks.read_models`: the processor time of a rebuild, compared with hand-written loops.
+"""`python -m benchmarks.read_models`: the time of a rebuild, compared with hand-written loops.
 
 The limit has its events in memory, and uses `executemany`. The alternative gets them with kurrentdbclient instead. It
 uses the same server as the listeners, an embedded node in another process, over gRPC. The processor time of that node
@@ -13,9 +13,12 @@ from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager
 from functools import partial
 from multiprocessing import get_context
+from operator import truediv
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
+
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 import trio_extreme
 from benchmarks.grpc_works import Times
@@ -39,8 +42,11 @@ _Side = Callable[[Rebuild, Times], None]
 
 APIS = {"asyncio": aio, "blocking": blocking, "Trio": trio_extreme}
 
-_EVENTS = {"defer": 20_000, "stages": 20_000, "execute": 5000, "growth": 1_000_000}
+_EVENTS = {"defer": 20_000, "clock": 20_000, "stages": 20_000, "execute": 5000, "growth": 1_000_000}
 """The tables, each with its default number of events."""
+
+_DELAY = 0.005
+"""Seconds that a relay adds to each round trip to the distant database."""
 
 
 @contextmanager
@@ -77,22 +83,47 @@ def _cells(work: Rebuild, ours: Times, *baselines: Times) -> Iterator[str]:
     for times in ours, *baselines:
         yield f"{1e6 * median(times.processor) / work.events:.1f}"
     for baseline in baselines:
-        ratios = ratios_of(ours, baseline)
-        yield f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+        yield _with_range(ratios_of(ours, baseline))
+
+
+def _with_range(ratios: list[float]) -> str:
+    return f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+
+
+def _workloads(work: Rebuild) -> dict[str, Rebuild]:
+    return {
+        "one statement": work,
+        "two different statements": work._replace(tables=2),
+        "`Handlers.all` of five models": work._replace(tables=5, is_combined=True),
+    }
 
 
 def _compare_defer(postgres: Rebuild, sqlite: Rebuild, rounds: int) -> None:
     times = "listener, µs", "limit, µs", "alternative, µs"
     _row("database", "API", "for each event", *times, "times the limit", "times the alternative")
     print("|---" * 3 + "|--:" * 5 + "|")
-    for work, api, title in [
-        *[(postgres, api, "one statement") for api in APIS],
-        (postgres._replace(tables=2), "asyncio", "two different statements"),
-        (postgres._replace(tables=5, is_combined=True), "asyncio", "`Handlers.all` of five models"),
-        *[(sqlite, api, "one statement") for api in APIS],
-    ]:
-        results = measure(work, rounds, partial(run_listener, APIS[api], "defer"), run_limit, run_alternative)
-        _row(work.database.title, api, title, *_cells(work, *results))
+    listeners = [partial(run_listener, api, "defer") for api in APIS.values()]
+    for title, work in [*_workloads(postgres).items(), ("one statement", sqlite)]:
+        *ours, limit, alternative = measure(work, rounds, *listeners, run_limit, run_alternative)
+        for api, listener in zip(APIS, ours, strict=True):
+            _row(work.database.title, api, title, *_cells(work, listener, limit, alternative))
+
+
+def _compare_clock(near: Rebuild, rounds: int) -> None:
+    _row("PostgreSQL", "for each event", "alternative, µs", *[f"{api}, times the alternative" for api in APIS])
+    print("|---" * 2 + "|--:" * 4 + "|")
+    dsn = near.database.address
+    listeners = [partial(run_listener, api, "defer") for api in APIS.values()]
+    with running("benchmarks.grpc_clients", f"--relay={conninfo_to_dict(dsn)['port']}", f"--delay={_DELAY}") as (
+        port,
+        _,
+    ):
+        distant = near._replace(database=in_postgres(make_conninfo(dsn, port=port)))
+        for place, rebuild in ("on loopback", near), (f"{1000 * _DELAY:g} ms away", distant):
+            for title, work in _workloads(rebuild).items():
+                *ours, theirs = measure(work, rounds, *listeners, run_alternative)
+                cells = [_with_range(list(map(truediv, times.clock, theirs.clock))) for times in ours]
+                _row(place, title, f"{1e6 * median(theirs.clock) / work.events:.1f}", *cells)
 
 
 def _compare_execute(postgres: Rebuild, sqlite: Rebuild, rounds: int) -> None:
@@ -153,6 +184,8 @@ def _main() -> None:
         sqlite = Rebuild(url, in_sqlite(Path(folder, "counts.db")), events)
         if arguments.table == "defer":
             _compare_defer(postgres, sqlite, arguments.rounds)
+        elif arguments.table == "clock":
+            _compare_clock(postgres, arguments.rounds)
         elif arguments.table == "stages":
             _compare_stages(postgres, arguments.rounds)
         elif arguments.table == "execute":
