@@ -231,12 +231,12 @@ async def test_executemany_works_after_a_drop_in_a_pipeline(begin):
         assert [await db.executemany(NOTE, [["a"], ["b"]]) for _ in range(2)] == [2, 2]
 
 
-async def test_a_prepared_statement_does_not_outlive_the_type_of_its_column(begin):
+async def test_a_prepared_statement_does_not_outlive_its_table(begin):
     async with begin() as db:
         defer_notes(db)
-        await db.execute("ALTER TABLE notes ALTER note TYPE int USING note::int")
+        await db.execute("DROP TABLE notes; CREATE TABLE notes (note int)")
         defer_notes(db)
-        assert await db.fetchall("SELECT sum(note) FROM notes") == [(2 * sum(range(LONG)),)]
+        assert await db.fetchall("SELECT sum(note) FROM notes") == [(sum(range(LONG)),)]
 
 
 async def test_a_queue_can_begin_by_recovering_from_a_failure(begin):
@@ -337,6 +337,11 @@ def keep_prepared_statements(monkeypatch):
     monkeypatch.setattr("psycopg._preparing.PrepareManager.clear", lambda _: False)
 
 
+def skip_empty_executemany(monkeypatch):
+    original = psycopg.Cursor.executemany
+    monkeypatch.setattr(psycopg.Cursor, "executemany", lambda cursor, sql, rows: rows and original(cursor, sql, rows))
+
+
 def break_pipeline(monkeypatch):
     monkeypatch.setattr("trio_extreme.checkpoints.sql.postgres.long_queues.ExecStatus", ExecStatusWithoutSync)
 
@@ -350,6 +355,7 @@ CHANGES = {
     "no types": lambda monkeypatch: monkeypatch.setattr(psycopg, "adapt", SimpleNamespace(Transformer=WithoutTypes)),
     "no error_from_result": lambda monkeypatch: monkeypatch.delattr(psycopg.errors, "error_from_result"),
     "no DEALLOCATE ALL": keep_prepared_statements,
+    "a late DEALLOCATE ALL": skip_empty_executemany,
     "a pipeline that cannot be ended": break_pipeline,
 }
 
@@ -364,3 +370,13 @@ async def test_a_changed_psycopg_gets_one_warning_and_cursors(shop, change, monk
     await shop.handle_all(LONG, handle, batch=500, on_error=Skip(), partitions=2)
     assert shop.model.rows() == list(range(LONG))
     assert caplog.text.count("deferred statements need cursors") == 1
+
+
+@in_postgres
+async def test_the_test_at_login_does_not_make_psycopg_drop_what_setup_prepares(shop):
+    async def handle(event, db):
+        db.defer("EXECUTE note")
+
+    setup = f"{DROP}; {SETUP}; PREPARE note AS INSERT INTO notes (note) VALUES ('kept')"
+    await shop.handle_all(1, handle, store=shop.store(setup=setup), on_error=Skip())
+    assert shop.notes() == ["kept"]
