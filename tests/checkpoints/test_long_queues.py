@@ -377,6 +377,6 @@ async def test_the_test_at_login_does_not_make_psycopg_drop_what_setup_prepares(
     async def handle(event, db):
         db.defer("EXECUTE note")
 
-    setup = f"{DROP}; {SETUP}; PREPARE note AS INSERT INTO notes (note) VALUES ('kept')"
+    setup = f"{DROP}; {SETUP}; PREPARE note AS INSERT INTO notes (note) VALUES ('kept')"  # noqa: S608 - ours
     await shop.handle_all(1, handle, store=shop.store(setup=setup), on_error=Skip())
     assert shop.notes() == ["kept"]
