@@ -58,7 +58,7 @@ async def unused_connection(settings):
     """Yield a connection that has not begun to open. The block has a deadline, because a lost call makes it hang."""
     conn = aio.open_connection(settings)
     try:
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(PATIENCE):  # noqa: ASYNC100 - the body waits
             yield conn
     finally:
         await conn.close()  # noqa: ASYNC102 - no Trio

@@ -72,7 +72,7 @@ async def check_acks(trial):
     """The group delivers each event again whose handling has not finished."""
     missing = set(NUMBERS) - set(trial.handled)
     async with trial.connection() as conn, conn.subscribe_persistent(STREAM, "group") as events:
-        with trio.move_on_after(10):
+        with trio.move_on_after(10):  # noqa: ASYNC912 - often nothing is missing
             while missing:
                 missing.discard((await anext(events)).number)
     assert not missing, f"events {missing} were acked, or stay with a consumer that has left"
