@@ -14,7 +14,7 @@ from typing import Any, TypeAlias
 
 import trio
 
-from trio_extreme.net.nursery import open_plain_nursery
+from trio_extreme.net.nursery import open_plain_nursery, unwrapping_ctrl_c
 
 AddressInfo: TypeAlias = tuple[socket.AddressFamily, socket.SocketKind, int, str, Any]
 """One result of `getaddrinfo`."""
@@ -59,14 +59,16 @@ def _encode(host: str) -> str | bytes:
 async def connect_to_any(addresses: Sequence[AddressInfo], name: str) -> trio.SocketStream:
     """Return a stream to the first address that accepts it. Raises `OSError` with the errors of all as its cause."""
     if len(addresses) == 1:
-        return await trio.open_tcp_stream(*_host_and_port(addresses[0]))
+        with unwrapping_ctrl_c():
+            return await trio.open_tcp_stream(*_host_and_port(addresses[0]))
     errors: list[Exception] = []
     opened: list[trio.SocketStream] = []
 
     async def attempt(host: str, port: int, failed: trio.Event) -> None:
         try:
             # A numeric host needs no thread.
-            opened.append(await trio.open_tcp_stream(host, port))
+            with unwrapping_ctrl_c():
+                opened.append(await trio.open_tcp_stream(host, port))
         except OSError as error:
             cause = error.__cause__
             errors.append(cause.exceptions[0] if isinstance(cause, ExceptionGroup) else error)
