@@ -53,5 +53,5 @@ def test_a_second_ctrl_c_does_not_interrupt_the_rollback(postgres):
 @pytest.mark.usefixtures("dsn")
 @pytest.mark.parametrize("name", PROGRAMS)
 def test_ctrl_c_repeatedly(postgres, name):
-    # Partitions have 200 steps, and each trial needs several logins.
-    sweep_in(postgres, name, 7 if name == "partitions" else 1)
+    # Listeners have up to 200 steps, and each of their trials needs several logins.
+    sweep_in(postgres, name, {"standby": 3, "partitions": 13}.get(name, 1))

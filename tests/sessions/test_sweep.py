@@ -45,6 +45,7 @@ ONLY_TCP = [
     # gRPC has no transactions.
     blocks.transaction,
     # What these add to the other programs does not depend on the protocol.
+    blocks.fanout_listener,
     blocks.concurrent_listener,
     blocks.listener_with_file,
     blocks.listener_with_sqlite,
