@@ -131,6 +131,7 @@ BUSY_TASKS = (
     "TcpSession._write",
     "Channel._serve",
     "ClientConnection._write",
+    "GrpcSession._carry_out",
     "Errand._work",
 )
 
