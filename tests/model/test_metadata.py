@@ -368,3 +368,12 @@ def test_a_stored_acl_is_parsed():
     )
     # Servers accept an empty role and obey the rest.
     assert read_acl("$acl", {"$r": "", "$w": "a"}).read == ("",)
+
+
+def test_ordinary_metadata_keeps_no_second_copy_of_its_values():
+    metadata = StreamMetadata.parse(b'{"owner": "ana", "share": 0.5}')
+    assert vars(metadata) == vars(StreamMetadata(custom={"owner": "ana", "share": 0.5}))
+
+
+def test_the_last_of_two_members_with_one_key_is_written_back():
+    assert StreamMetadata.parse(b'{"a":0.10000000000000000001,"a":0.1}').to_json() == b'{"a":0.1}'
