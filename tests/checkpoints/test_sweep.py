@@ -10,7 +10,7 @@ from tests.sessions.sweep import Disturbance, eventually, sweep
 from tests.support.leaks import sockets_to
 from tests.support.postgres import query
 from tests.support.systems import needs_proc
-from trio_extreme import Listener, PostgresCheckpoints, run_listeners
+from trio_extreme import Listener, PostgresCheckpoints, ReadModelVersion, run_listeners
 
 pytestmark = [pytest.mark.postgres, pytest.mark.slow, needs_proc]
 
@@ -34,24 +34,26 @@ PROGRAMS = {
 }
 
 
-def sweep_in(postgres, name, stride):
+def sweep_in(postgres, name, disturbance):
     async def program(trial):
         query(postgres.dsn, "DROP SCHEMA public CASCADE; CREATE SCHEMA public")
-        await PROGRAMS[name](trial, PostgresCheckpoints(postgres.dsn, setup=blocks.SETUP))
+        query(postgres.dsn, "DROP SCHEMA IF EXISTS people_v1 CASCADE")
+        version = ReadModelVersion("people", "1") if name == "standby" else None
+        await PROGRAMS[name](trial, PostgresCheckpoints(postgres.dsn, setup=blocks.SETUP, version=version))
         # A login that was given up is closed by its thread.
         await eventually(lambda: not sockets_to(postgres.port))
 
-    sweep(program, TCP, Disturbance.CTRL_C_REPEATEDLY, stride=stride, is_real_time=True)
+    sweep(program, TCP, disturbance, is_real_time=True)
 
 
 @pytest.mark.usefixtures("dsn")
 def test_a_second_ctrl_c_does_not_interrupt_the_rollback(postgres):
-    sweep_in(postgres, "transaction", 1)
+    sweep_in(postgres, "transaction", Disturbance.CTRL_C_REPEATEDLY)
 
 
 @pytest.mark.long
 @pytest.mark.usefixtures("dsn")
 @pytest.mark.parametrize("name", PROGRAMS)
-def test_ctrl_c_repeatedly(postgres, name):
-    # Listeners have up to 200 steps, and each of their trials needs several logins.
-    sweep_in(postgres, name, {"standby": 3, "partitions": 13}.get(name, 1))
+@pytest.mark.parametrize("disturbance", [Disturbance.CANCEL, Disturbance.CTRL_C_REPEATEDLY])
+def test_every_step(postgres, name, disturbance):
+    sweep_in(postgres, name, disturbance)

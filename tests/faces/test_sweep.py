@@ -25,5 +25,5 @@ def test_a_sample_of_the_steps(api):
 
 @pytest.mark.long
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_every_seventh_step(api, program):
-    sweep(api, TCP, program, 7)
+def test_every_step(api, program):
+    sweep(api, TCP, program, 1)

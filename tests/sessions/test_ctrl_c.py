@@ -10,7 +10,7 @@ import trio
 
 from tests.sessions.actions import GROUP
 from tests.sessions.steps import GRPC, TCP
-from tests.sessions.sweep import press_ctrl_c, run_in_main_task
+from tests.sessions.sweep import eventually, press_ctrl_c, run_in_main_task
 from tests.support.helpers import new_events
 from trio_extreme import (
     Credentials,
@@ -23,6 +23,7 @@ from trio_extreme import (
     run_listeners,
 )
 from trio_extreme.embedded import open_node
+from trio_extreme.testing import browse
 
 pytestmark = pytest.mark.slow
 
@@ -181,3 +182,30 @@ async def test_ctrl_c_can_interrupt_get_credentials_in_the_task_of_a_reader(node
                 await anext(events)
             await anext(events)
     assert protections == [False, False]
+
+
+def test_ctrl_c_ends_browse_without_a_group(capsys):
+    async def press_when_serving():
+        await eventually(lambda: capsys.readouterr().out)
+        press_ctrl_c()
+
+    async def program():
+        async with open_node(port=None) as node, trio.open_nursery() as nursery:
+            nursery.start_soon(press_when_serving)
+            with pytest.raises(KeyboardInterrupt):
+                await browse(node)
+
+    run_in_main_task(program, is_real_time=True)
+
+
+def test_ctrl_c_in_a_grpc_task_of_the_node_arrives_without_a_group():
+    async def program(press):
+        async with (
+            open_node(port=None, version=GRPC) as node,
+            open_connection(node.settings, connect=node.connect) as conn,
+        ):
+            sys.setprofile(press)
+            await conn.ping()
+            sys.setprofile(None)
+
+    sweep_calls(program, lambda task: task.startswith("trio_extreme.embedded.grpc"), 11)

@@ -1,8 +1,8 @@
 """Each public block is disturbed in each way, at each step of the scheduler.
 
 Afterwards no task, socket or request remains, the right exception has arrived without a group around it, and no
-unhandled event was acked or checkpointed. tests/checkpoints/test_sweep.py sends Ctrl-C to the blocks that use
-PostgreSQL, and tests/faces/test_sweep.py to the asyncio and blocking APIs.
+unhandled event was acked or checkpointed. tests/checkpoints/test_sweep.py disturbs the blocks that use
+PostgreSQL, and tests/faces/test_sweep.py sends Ctrl-C to the asyncio and blocking APIs.
 """
 
 import pytest
@@ -41,26 +41,14 @@ WITHOUT_LINK = [
     blocks.event_store,
     blocks.scratch_db,
 ]
-ONLY_TCP = [
-    # gRPC has no transactions.
-    blocks.transaction,
-    # What these add to the other programs does not depend on the protocol.
-    blocks.fanout_listener,
-    blocks.concurrent_listener,
-    blocks.listener_with_file,
-    blocks.listener_with_sqlite,
-    blocks.running_group_listener,
-    blocks.store_transaction,
-    blocks.patch,
-    blocks.event_store,
-    blocks.scratch_db,
-    blocks.copier,
-]
 
 
 def applies(program, version, disturbance):
-    # Trials over gRPC take longer, and the repeated Ctrl-C begins with a single one.
-    if version == GRPC and (program in ONLY_TCP or disturbance is Disturbance.CTRL_C):
+    # gRPC has no transactions, and the other two programs use no server.
+    if version == GRPC and program in (blocks.transaction, blocks.store_transaction, blocks.scratch_db):
+        return False
+    # The copier only makes calls that other programs cover, and over gRPC each sweep of it would take many minutes.
+    if version == GRPC and program is blocks.copier:
         return False
     if disturbance is Disturbance.CLOSE:
         return program in ON_A_CONNECTION
@@ -77,14 +65,10 @@ CASES = [
 NAMES = ("program", "version", "disturbance")
 
 
-def stride_of(program):
-    """A copy has 400 steps, nearly all in ordinary reads and appends. They would double the time of this file."""
-    return 19 if program is blocks.copier else 1
-
-
-@pytest.mark.parametrize(NAMES, CASES[::4])
+@pytest.mark.parametrize(NAMES, CASES[::7])
 def test_a_sample_of_the_steps(program, version, disturbance):
-    sweep(program, version, disturbance, stride=17 * stride_of(program))
+    # A copy has hundreds of steps, nearly all in ordinary reads and appends.
+    sweep(program, version, disturbance, stride=323 if program is blocks.copier else 17)
 
 
 @pytest.mark.parametrize("program", [blocks.node, blocks.listener_with_file, blocks.listener_with_sqlite])
@@ -95,7 +79,7 @@ def test_ctrl_c_at_any_step_leaves_no_file_locked(program):
 @pytest.mark.long
 @pytest.mark.parametrize(NAMES, CASES)
 def test_every_step(program, version, disturbance):
-    sweep(program, version, disturbance, stride=stride_of(program))
+    sweep(program, version, disturbance)
 
 
 @pytest.mark.long

@@ -9,6 +9,7 @@ from trio_extreme.browsing import make_page, serve_page
 from trio_extreme.client.connection import open_connection
 from trio_extreme.embedded import Node
 from trio_extreme.errors import InvalidArgument
+from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.testing.opening import clock_is_mock
 
 
@@ -24,7 +25,7 @@ async def browse(node: Node) -> None:
     async with (
         open_connection(node.settings, connect=node.connect) as connection,
         open_admin(node.settings, connect=node.connect) as admin,
-        trio.open_nursery() as nursery,
+        open_plain_nursery() as nursery,
     ):
         address = await nursery.start(serve_page, make_page(connection, admin))
         print(f"\nsee what is in the node: {address}", flush=True)  # noqa: T201 - this is what it is for

@@ -14,6 +14,7 @@ from trio_extreme.embedded.network.fault_injection import FaultInjector
 from trio_extreme.embedded.requests.clients import Client
 from trio_extreme.embedded.versions import ServerVersion
 from trio_extreme.grpc import frames
+from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.wire.framing import Frame
 
 _KEEP_ALIVE = 10.0
@@ -49,7 +50,7 @@ class GrpcConnection(Http2Connection):
 
     async def serve(self) -> None:
         """Serve the client until either side closes."""
-        async with trio.open_nursery() as self._calls:
+        async with open_plain_nursery() as self._calls:
             self._calls.start_soon(self._keep_alive)
             await self.run()
             self.cut()

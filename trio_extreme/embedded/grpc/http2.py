@@ -18,6 +18,8 @@ import h2.exceptions
 import h2.settings
 import trio
 
+from trio_extreme.net.nursery import open_plain_nursery
+
 READ_SIZE = 262_144
 WINDOW = 4 * 1024 * 1024
 """Unread bytes of one request at which the peer has to wait."""
@@ -180,7 +182,7 @@ class Http2Connection:
         self.h2.increment_flow_control_window(WINDOW)
         self.flush()
         try:
-            async with trio.open_nursery() as nursery:
+            async with open_plain_nursery() as nursery:
                 nursery.start_soon(self._write, nursery.cancel_scope, name=f"{type(self).__module__}.writer")
                 task_status.started()
                 await self._read()
