@@ -13,17 +13,25 @@ from collections.abc import Callable, Coroutine, Iterable
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass
 from types import CoroutineType
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from trio_extreme.faces.clock import now
 from trio_extreme.listeners.contexts import run_in
 from trio_extreme.listeners.handlers import STOP, check_parameters
 from trio_extreme.reading.readers import TURN
 
-if TYPE_CHECKING:
-    from trio_extreme.faces.calls import Callback
 
-current_visit: ContextVar[Callback | None] = ContextVar("current_visit", default=None)
+class Visit(Protocol):
+    """The members of a `Callback` that this module uses."""
+
+    call: Any
+    is_interrupted: bool
+    turn_ends: float
+
+    async def notice_swallowed_cancellation(self) -> None: ...
+
+
+current_visit: ContextVar[Visit | None] = ContextVar("current_visit", default=None)
 """The callback of `Call.visit_handlers` in which the library's own code runs."""
 
 
@@ -104,7 +112,7 @@ class _Resumed:
         return self._requests.pop() if self._requests else self._send(message)
 
 
-async def _end_turn(visit: Callback) -> None:
+async def _end_turn(visit: Visit) -> None:
     """Let the other tasks of asyncio's loop run, which handlers that only defer their statements never do."""
     if visit.turn_ends:
         await visit.call.checkpoint()
