@@ -18,9 +18,9 @@ async def test_a_negative_maximum_admits_no_consumer(conn):
 async def test_a_filter_can_have_unicode_categories(conn):
     await conn.append("a", events(*"aéÉ1", r"\p{L}"))
     wanted = {r"\p{Ll}": "aé", r"\P{L}": "1", r"[\p{Lu}\d]": "É1", r"[^\P{L}a]": "éÉ", r"\\p{L}": r"\p{L}"}
-    for regex, types in wanted.items():
+    for regex, expected in wanted.items():
         reader = conn.read_all(filter=Filter.by_type(regex=f"^{regex}$"))
-        assert "".join([event.type async for event in reader]) == types
+        assert "".join([event.type async for event in reader]) == expected
     with pytest.raises(TrioExtremeError):
         await anext(conn.read_all(filter=Filter.by_type(regex=r"\p{Xy}")))
 
