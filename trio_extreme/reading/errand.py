@@ -8,6 +8,7 @@ from typing import Generic, TypeVar
 import trio
 
 from trio_extreme.engine.requests import RequestManager
+from trio_extreme.net.cleanup import defers_ctrl_c
 
 T = TypeVar("T")
 
@@ -73,8 +74,7 @@ class Errand(Generic[T]):
         """Cancel the step, and wait until it has released its request, even if the caller is cancelled."""
         self.cancel()
         if self._done is not None and not self._done.is_set():
-            with trio.CancelScope(shield=True):
-                await self._done.wait()
+            await _wait_shielded(self._done)
 
     @trio.lowlevel.enable_ki_protection
     async def _work(self, step: Callable[[], Awaitable[T]], scope: trio.CancelScope, done: trio.Event) -> None:
@@ -85,3 +85,9 @@ class Errand(Generic[T]):
             self._error = error
         finally:
             done.set()
+
+
+@defers_ctrl_c
+async def _wait_shielded(done: trio.Event) -> None:
+    with trio.CancelScope(shield=True):
+        await done.wait()
