@@ -155,7 +155,15 @@ def test_reached_during_a_hook_notices_a_rebuild_by_another_process(driver, star
     assert answers == [False]
 
 
-def test_reached_during_a_hook_opens_no_transaction_on_a_shared_connection(settings):
+@pytest.mark.parametrize(
+    "pool",
+    [
+        {"poolclass": sqlalchemy.StaticPool},
+        {"poolclass": sqlalchemy.QueuePool, "pool_size": 1, "max_overflow": 0, "pool_timeout": 2 * PATIENCE},
+    ],
+    ids=["static", "one"],
+)
+def test_reached_during_a_hook_opens_no_transaction_on_the_only_connection(settings, tmp_path, pool):
     def hook(session):
         with Session(bind=session.bind) as other, ThreadPoolExecutor() as requests:
             other.execute(text("INSERT INTO seen VALUES (1)"))
@@ -167,7 +175,7 @@ def test_reached_during_a_hook_opens_no_transaction_on_a_shared_connection(setti
         return STOP if event.number == 2 else None
 
     engine = sqlalchemy.create_engine(
-        "sqlite://", poolclass=sqlalchemy.StaticPool, connect_args={"check_same_thread": False}
+        f"sqlite:///{tmp_path / 'shop.db'}", connect_args={"check_same_thread": False}, **pool
     )
     with engine.begin() as db:
         db.execute(text("CREATE TABLE seen (n int)"))
