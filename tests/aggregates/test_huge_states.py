@@ -32,6 +32,10 @@ class Unset(BaseModel):
     text: str = LONG
 
 
+class Deprecated(BaseModel):
+    old: int = Field(deprecated=True)
+
+
 @dataclass
 class Excluded:
     text: Annotated[str, Field(exclude=True)] = LONG
@@ -58,8 +62,16 @@ async def test_the_json_of_a_huge_state_is_not_built(conn, caplog):
 
 @pytest.mark.parametrize(
     ("declared", "state"),
-    [(str, "x" * 999_998), (Packed, LONG), (Unset, Unset()), (Excluded, Excluded()), (Link, chain(100))],
-    ids=["largest", "packed", "unset", "excluded", "deep"],
+    [
+        (str, "x" * 999_998),
+        (Packed, LONG),
+        (Unset, Unset()),
+        (Excluded, Excluded()),
+        (Link, chain(100)),
+        (Deprecated, Deprecated(old=1)),
+        (list[int], [1] * 499_999),
+    ],
+    ids=["largest", "packed", "unset", "excluded", "deep", "deprecated", "numbers"],
 )
 async def test_a_state_whose_json_fits_is_stored(conn, caplog, declared, state):
     accounts = await run_commands(conn, declared, state)

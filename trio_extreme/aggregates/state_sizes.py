@@ -13,6 +13,7 @@ from typing import Any
 from trio_extreme.model.typed.shapes import Choice, Hook, Record, Shape, shapes_in
 
 _ARRAYS = frozenset({list, tuple, set, frozenset, deque})
+_SCALARS = frozenset({int, float, bool, type(None)})
 _OBJECTS = frozenset({dict, defaultdict, OrderedDict, Counter})
 
 
@@ -47,7 +48,8 @@ class SizeCheck:
         if cls is str or cls is bytes:
             return len(value), ()
         if cls in _ARRAYS:
-            return len(value), value
+            # Visiting each number would take longer than building the JSON.
+            return (2 * len(value), ()) if _SCALARS.issuperset(map(type, value)) else (len(value), value)
         if cls in _OBJECTS:
             return len(value), chain(value, value.values())
         if (record := self._records.get(cls)) is None:
@@ -55,7 +57,10 @@ class SizeCheck:
         # A snapshot omits the fields of a model that were never set.
         written = value.model_fields_set if hasattr(cls, "model_fields_set") else record.fields
         names = [name for name, field in record.fields.items() if name in written and field.excludes is None]
-        return 0 if record.is_root else len(names), [getattr(value, name, None) for name in names]
+        # The attribute of a deprecated field would warn.
+        stored = getattr(value, "__dict__", {})
+        parts = [stored[name] if name in stored else getattr(value, name, None) for name in names]
+        return 0 if record.is_root else len(names), parts
 
 
 def _may_shrink(shape: Shape) -> bool:
