@@ -149,6 +149,6 @@ def test_a_restored_timeout_of_zero_means_never_unless_the_backup_is_newer(serve
 
 def test_replacing_metadata_compares_exact_values_and_not_spellings(admin, server):
     server.call(lambda conn: store_metadata(conn, "a", b'"price":1.50,"n":1e3,"long":0.10000000000000000001'))
-    for long, changed in [("0.10000000000000000001", []), ("0.1", ["long"])]:
+    for long, changed in [("1.00000000000000000010E-1", []), ("0.1", ["long"])]:
         result = admin("meta set a --replace", stdin=f'{{"price":1.5,"n":1000.0,"long":{long}}}').json()
         assert (result["changed"], result["version"]) == (changed, len(changed))
