@@ -17,7 +17,7 @@ from trio_extreme.embedded import open_cluster, open_node
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.waits import collect_waits
 
-WITHOUT_SERVER = {"completion", "listeners", "serve", "verify"}
+WITHOUT_SERVER = {"completion", "listeners", "serve", "verify", "versions"}
 ARGUMENTS = {
     **dict.fromkeys(("browse", "demo", "doctor", "gossip", "import", "ping", "report", "scavenge"), ""),
     **dict.fromkeys(("group list", "projection list", "user list", "user password"), ""),

@@ -165,7 +165,7 @@ def test_a_truncated_file_is_refused(path):
         ("DROP INDEX events_by_place", "its events_by_place is missing"),
         ("ALTER TABLE events ADD COLUMN more", "its events is missing or has other columns"),
         ("DELETE FROM log", "its log table is empty"),
-        ("UPDATE log SET version = '26.0'", "was written as Event Store 26.0"),
+        ("UPDATE log SET version = '99.0'", "was written as Event Store 99.0"),
     ],
 )
 def test_a_file_with_other_contents_is_refused(path, statement, why):
