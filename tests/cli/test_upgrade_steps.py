@@ -78,7 +78,7 @@ def test_a_lost_acl_and_limit_are_set_again_and_hidden_events_stay_hidden(admin,
     server.append("salaries", *numbered(4))
     server.call(lambda conn: conn.update_metadata("salaries", truncate_before=2))
     assert read_as("guest") == b"3"
-    assert admin(*code_in_step("`NaN`")).code == 0
+    assert admin(*code_in_step("that had hidden events")).code == 0
     with pytest.raises(AccessDenied):
         read_as("guest")
     assert (read_as("clerk"), data_of(server, "salaries")) == (b"3", [2, 3])
