@@ -113,6 +113,7 @@ def is_main_thread_waiting():
         return frame.f_code.co_name, frame.f_lasti
 
     before = look()
+    # A thread that only passes through such a function has moved on by then.
     time.sleep(0.002)
     return before[0] in WAITS and look() == before
 

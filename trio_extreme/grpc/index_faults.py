@@ -14,7 +14,7 @@ logger = logging.getLogger("trio_extreme.subscriptions")
 
 
 class IndexFaults:
-    """What one connection has found out, over all its sessions."""
+    """The faults that one connection has found, in all its sessions."""
 
     def __init__(self) -> None:
         self._logged: set[tuple[str, str]] = set()
