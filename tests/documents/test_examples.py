@@ -16,6 +16,7 @@ import subprocess
 import sys
 from contextlib import asynccontextmanager
 from functools import partial
+from importlib.util import find_spec
 
 import pytest
 import trio
@@ -148,10 +149,14 @@ def shown_tests(page):
 def test_the_tests_of_a_page_pass(page, folder, capsys):
     for kind, source, name in examples_of(page):
         (folder / ("pyproject.toml" if kind == "toml" else name)).write_text(source, "utf-8")
+    expected = set(shown_tests(page))
+    if find_spec("kurrentdbclient") is None:
+        # `nox -s lowest` cannot install it, and the page's test then skips itself.
+        expected.discard("test_with_the_official_client")
     # The second run finds whatever the first has left.
     for _ in range(2):
         assert pytest.main(["-q", "-rp", "--color=no", "-p", "no:cacheprovider", "-p", "no:xdist"]) == 0
-        assert set(re.findall(r"PASSED \S+::(\w+)", capsys.readouterr().out)) == set(shown_tests(page))
+        assert set(re.findall(r"PASSED \S+::(\w+)", capsys.readouterr().out)) == expected
 
 
 def test_no_test_that_needs_a_service_is_forgotten():
