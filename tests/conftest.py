@@ -34,7 +34,7 @@ def pytest_addoption(parser):
 
 @pytest.fixture
 def scale(request):
-    """The factor for the size of the tests that would not fit into the half hour of `nox -s long`."""
+    """The factor for the size of the tests that are too slow for `nox -s long` at their full size."""
     return 5 if request.config.getoption("full_size") else 1
 
 
