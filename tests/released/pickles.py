@@ -144,6 +144,7 @@ def options():
         "Park": {"stream": "parked"},
         "PersistentSettings": {"start_from": te.START, "max_retry_count": 3},
         "PostgresCheckpoints": {"dsn": "dbname=shop"},
+        "ReadModelVersion": {"name": "reports", "number": "20270104_0930"},
         "Retry": {"times": 7, "then": te.Skip()},
         "ScavengeResult": {"status": build(te.ScavengeStatus)},
         "Settings": {"nodes": ["one:2113", "two:2113"], "credentials": te.Credentials("ana", "secret")},
@@ -199,7 +200,8 @@ def plain(value):
     return value if isinstance(value, str | int | float | None) else type(value).__name__
 
 
-def write(commit):
+def make_pickles():
+    """Return the pickle and the content of an object of each value type."""
     objects, given = trio.run(handed_out), options()
     for name, kind in public_classes().items():
         if name not in {*objects, *ALIVE, *ABSTRACT}:
@@ -212,7 +214,12 @@ def write(commit):
             data = pickle.dumps(value)
             pickles[name] = {"pickle": base64.b64encode(data).decode(), "content": content(pickle.loads(data))}  # noqa: S301 - our own bytes
         except (pickle.PicklingError, TypeError, AttributeError) as error:
-            print(f"{commit} cannot pickle {name}: {error}")
+            print(f"{te.__version__} cannot pickle {name}: {error}")
+    return pickles
+
+
+def write(commit):
+    pickles = make_pickles()
     PICKLES.mkdir(exist_ok=True)
     with (PICKLES / f"{commit}.json.gz").open("xb") as file:
         file.write(gzip.compress(json.dumps(pickles, indent=0).encode(), mtime=0))

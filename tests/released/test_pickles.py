@@ -13,7 +13,17 @@ from functools import cache
 import pytest
 import trio
 
-from tests.released.pickles import PICKLES, build, content, options, public_classes
+from tests.released.pickles import (
+    ABSTRACT,
+    ALIVE,
+    NOT_VALUES,
+    PICKLES,
+    build,
+    content,
+    make_pickles,
+    options,
+    public_classes,
+)
 from tests.released.programs import COMMITS, ROOT
 from trio_extreme import END, STOP, Admin, Event, Handlers, PostgresCheckpoints
 from trio_extreme.testing import recorded
@@ -56,6 +66,12 @@ def test_every_object_has_its_class_and_its_attributes(commit):
         assert without_additions(content(value), then) == then, name
         assert repr(value)
         assert type(pickle.loads(pickle.dumps(value))) is type(value)  # noqa: S301 - our own bytes
+
+
+def test_the_next_release_can_record_every_value_type():
+    """A new public class may need its arguments in `options`, or its name in one of these three sets."""
+    value_types = public_classes().keys() - ABSTRACT - ALIVE - NOT_VALUES
+    assert value_types - make_pickles().keys() == set()
 
 
 def missing_attributes(loaded, made):
