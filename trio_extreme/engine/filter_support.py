@@ -13,6 +13,8 @@ from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.engine.failures import Interrupted
 from trio_extreme.engine.requests import RequestManager
 from trio_extreme.errors import ConnectionLost
+from trio_extreme.model.filters import Filter
+from trio_extreme.model.indexes import index_named_by
 from trio_extreme.model.values import Credentials
 from trio_extreme.operations.filtering import CheckFilterSupport, ServerTraits
 
@@ -79,6 +81,19 @@ class FilterSupport:
             return self._traits
         finally:
             self._asking.release()
+
+    async def find_index(
+        self, filter: Filter | None, credentials: Credentials | None, deadline: float
+    ) -> Filter | None:
+        """Return the index that the current server reads for this filter, or None if it searches the log.
+
+        Only a stream prefix such as `$idx-ce-order` depends on the server. For that, this calls `find_traits`.
+        """
+        index = index_named_by(filter)
+        if index is None or index == filter:
+            return index  # noqa: ASYNC910 - other filters must not cost a turn of the scheduler
+        traits = await self.find_traits(credentials, deadline)
+        return index if traits.has_indexes else None
 
     def forget(self) -> None:
         """Have the next caller ask again, because the server may be about to change."""

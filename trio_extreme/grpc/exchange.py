@@ -39,6 +39,10 @@ class Features(NamedTuple):
     version: tuple[int, ...] = ()
     methods: frozenset[str] = frozenset()
 
+    def has(self, feature: Feature) -> bool:
+        major, minor, _ = map(int, feature.since.split("."))
+        return self.version >= (major, minor)
+
 
 class Carrier(Protocol):
     """The session, as the functions for each operation use it."""
@@ -158,8 +162,7 @@ class Exchange:
 
     async def require(self, feature: Feature) -> None:
         """Raise `Unsupported` if the server is older than this feature."""
-        major, minor, _ = map(int, feature.since.split("."))
-        if (await self.session.features(self.credentials)).version < (major, minor):
+        if not (await self.session.features(self.credentials)).has(feature):
             raise feature.missing()
 
     def may_call_again(self, attempts: int) -> bool:

@@ -18,10 +18,11 @@ class IndexFaults:
 
     def __init__(self) -> None:
         self._logged: set[tuple[str, str]] = set()
-        self._with_transactions: set[Filter] = set()
+        # These are names, because `by_index` and `by_stream` can select the same index.
+        self._with_transactions: set[str] = set()
 
     def has_transactions(self, index: Filter) -> bool:
-        return index in self._with_transactions
+        return index.prefixes[0] in self._with_transactions
 
     def report_old_server(self, index: Filter) -> None:
         self._log(
@@ -33,7 +34,7 @@ class IndexFaults:
         )
 
     def report_transaction(self, index: Filter) -> None:
-        self._with_transactions.add(index)
+        self._with_transactions.add(index.prefixes[0])
         self._log(
             index,
             built_in="servers skip and reorder events of the index %r around explicit transactions, so the log is "

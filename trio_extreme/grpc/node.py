@@ -9,6 +9,7 @@ from trio_extreme.grpc.atomic import RECORDS
 from trio_extreme.grpc.calls import CallFailed
 from trio_extreme.grpc.exchange import Exchange, Features
 from trio_extreme.model.values import ScavengeResult, ScavengeStatus
+from trio_extreme.operations.base import INDEXES
 from trio_extreme.operations.filtering import CheckFilterSupport, ServerTraits
 from trio_extreme.operations.node import Ping, Scavenge
 
@@ -37,6 +38,7 @@ async def check_filter_support(exchange: Exchange, _: CheckFilterSupport) -> Ser
         # Both came with 26.0.3.
         takes_deleted_for_missing=RECORDS.lower() in features.methods,
         has_checks=RECORDS.lower() in features.methods,
+        has_indexes=features.has(INDEXES),
     )
 
 

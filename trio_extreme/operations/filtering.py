@@ -105,6 +105,8 @@ class ServerTraits(NamedTuple):
     takes_deleted_for_missing: bool = False
     #: An atomic append can check streams that it does not write to.
     has_checks: bool = False
+    #: A stream prefix that begins with `$idx-` selects a secondary index. Over TCP it never does.
+    has_indexes: bool = False
 
 
 class CheckFilterSupport(Operation[ServerTraits]):
