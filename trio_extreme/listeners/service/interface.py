@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any, TypeAlias
 
 from trio_extreme.checkpoints.sql.store import SqlCheckpoints
+from trio_extreme.listeners.diagnostics.unreachable_handlers import Receiver
 from trio_extreme.listeners.runs.runner import Runner
 from trio_extreme.listeners.status import Activity, ListenerState, ListenerStatus
 from trio_extreme.model.values import Position
@@ -24,6 +25,7 @@ class Supervised:
     """A listener without a checkpoint, as `run_listeners` sees it."""
 
     name: str
+    receiver: Receiver
     #: Begins no further event. It returns when a cancellation would repeat none, unless the listener ends by itself.
     finish: Callable[[], Awaitable[None]]
     #: Returns how many events would be repeated after a cancellation.
