@@ -1,0 +1,113 @@
+"""Bodies that do not come back as they were written: ambiguous unions, unset fields, and binary data."""
+
+from dataclasses import make_dataclass
+from typing import Annotated, Generic, Literal, TypeVar
+
+import pytest
+from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, create_model
+
+from trio_extreme import InvalidArgument, NewEvent
+from trio_extreme.testing import recorded
+
+T = TypeVar("T")
+
+
+def model(name, **fields):
+    return create_model(name, **{key: each if type(each) is tuple else (each, ...) for key, each in fields.items()})
+
+
+def plain(name, **fields):
+    return make_dataclass(name, [(key, *each) if type(each) is tuple else (key, each) for key, each in fields.items()])
+
+
+def read_back(body):
+    return recorded("Any", NewEvent.of(body).data).parse(type(body))
+
+
+@pytest.mark.parametrize(("first", "second"), [(model, model), (plain, plain), (model, plain)])
+def test_members_with_the_same_fields_are_reported_once(first, second, caplog):
+    approved = first("Approved", by=str, at=int, kind=(str, "approved"))
+    rejected = second("Rejected", at=int, by=str, kind=(str, "rejected"))
+    for outer in model, plain:
+        body = outer("Reviewed", verdicts=list[approved | rejected | None])(verdicts=[rejected(by="ana", at=1)])
+        NewEvent.of(body)
+        assert [record.args[0] for record in caplog.records] == ["Approved and Rejected"]
+        assert type(read_back(body).verdicts[0]) is approved
+
+
+@pytest.mark.parametrize("make", [model, plain])
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ((Literal["Approved"], "Approved"), (Literal["Rejected"], "Rejected")),
+        ((int, 1), (str, "1")),
+        ((int, Field(1, lt=5)), (int, Field(7, ge=5))),
+    ],
+)
+def test_a_field_tells_the_members_apart(make, first, second, caplog):
+    rejected = make("Rejected", kind=second)
+    value = getattr(second[1], "default", second[1])
+    body = plain("Reviewed", verdict=make("Approved", kind=first) | rejected)(rejected(kind=value))
+    assert read_back(body) == body
+    assert not caplog.records
+
+
+def test_generic_members_differ_by_their_arguments(caplog):
+    class First(BaseModel, Generic[T]):
+        kind: T
+
+    class Second(BaseModel, Generic[T]):
+        kind: T
+
+    body = plain("Chosen", one=First[Literal[1]] | Second[Literal[2]])(Second[Literal[2]](kind=2))
+    assert read_back(body) == body
+    assert not caplog.records
+
+
+@pytest.mark.parametrize("validator", [BeforeValidator, AfterValidator])
+def test_the_users_code_may_tell_the_members_apart_and_does_not_run(validator, caplog):
+    calls = []
+    mail = plain("Mail", to=str)
+    sms = plain("Sms", to=str)
+    checked = make_dataclass("Checked", [("to", str)], namespace={"__post_init__": lambda _: calls.append(1)})
+    hook = validator(calls.append)
+    for union in Annotated[mail | sms, hook], Annotated[mail, hook] | sms, checked | sms:
+        NewEvent.of(plain("Sent", way=union)(sms("555")))
+    assert calls == []
+    assert not caplog.records
+
+
+class Edited(BaseModel):
+    address: str | None = None
+    note: str | None = None
+
+
+def test_a_unit_test_finds_the_unset_fields_set_as_a_reader_does():
+    edited = Edited(note="ring twice")
+    nested = plain("Edits", edits=list[Edited])([edited])
+    for body in read_back(edited), recorded("Edited", edited).body, recorded("Edits", nested).body.edits[0]:
+        assert body.model_dump(exclude_unset=True) == {"address": None, "note": "ring twice"}
+    assert edited.model_fields_set == {"note"}
+
+
+def test_recorded_keeps_a_body_that_is_complete_or_does_not_come_back():
+    class Hidden(Edited):
+        token: str = Field(exclude=True)
+
+    class Converted(Edited):
+        cents: Annotated[int, AfterValidator(lambda euros: euros * 100)]
+
+    for body in Edited(address="here", note=None), Hidden(token="x"), Converted(cents=2):
+        assert recorded("Any", body).body is body
+
+
+@pytest.mark.parametrize("declared", [bytes, bytes | None, int | bytes])
+def test_the_error_for_binary_data_names_settings_that_store_it(declared):
+    with pytest.raises(InvalidArgument, match='ser_json_bytes="base64", val_json_bytes="base64"'):
+        NewEvent.of(plain("Scanned", image=declared)(b"\xff\0"))
+
+    class Scanned(BaseModel):
+        model_config = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")
+        image: declared
+
+    assert read_back(Scanned(image=b"\xff\0")).image == b"\xff\0"
