@@ -19,7 +19,7 @@ class Crash(Exception):
     """A worker died during a job."""
 
     def __init__(self, job: PersistentEvent, when: str) -> None:
-        super().__init__(f"at job {job.number}, {when}")
+        super().__init__(f"at job {job.checkpoint}, {when}")
 
 
 class Pool:
@@ -45,19 +45,19 @@ class Pool:
             async for job in jobs:
                 await self.do(job)
                 await jobs.ack(job)
-                self.acked.add(job.number)
+                self.acked.add(job.checkpoint)
                 if len(self.acked) == JOBS:
                     self.all_acked.set()
 
     async def do(self, job: PersistentEvent) -> None:
         """Do one job."""
         await trio.sleep(0.01)
-        if job.number in self.crashes_before:
-            self.crashes_before.remove(job.number)
+        if job.checkpoint in self.crashes_before:
+            self.crashes_before.remove(job.checkpoint)
             raise Crash(job, "before it was done")
-        self.done[job.number] += 1
-        if job.number in self.crashes_after:
-            self.crashes_after.remove(job.number)
+        self.done[job.checkpoint] += 1
+        if job.checkpoint in self.crashes_after:
+            self.crashes_after.remove(job.checkpoint)
             raise Crash(job, "before it was acked")
 
 

@@ -115,3 +115,22 @@ async def test_no_event_type_forges_an_event_in_the_browser():
             await sse.EventStream(conn, None)._send(send)
     lines = b"".join(parts).decode().splitlines()
     assert [line.partition(":")[0] for line in lines] == ["id", "event", "data", ""]
+
+
+async def test_a_browser_resumes_after_its_last_event_of_a_stream_of_links(conn):
+    async def browse(last_id):
+        parts = []
+
+        async def send(message):
+            await trio.lowlevel.checkpoint()
+            parts.append(message.get("body", b"").decode())
+
+        with trio.move_on_after(5):
+            await sse.EventStream(conn, last_id)({}, trio.sleep_forever, send)
+        return [dict(line.split(": ") for line in part.strip().splitlines()) for part in parts if part]
+
+    await conn.append("weather", [NewEvent.json("Rain", number) for number in range(10)])
+    await conn.append("news", [NewEvent.link(event) async for event in conn.read_stream("weather", start=3)])
+    first = (await browse(None))[:2]
+    rest = await browse(int(first[-1]["id"]))
+    assert [int(message["data"]) for message in first + rest] == list(range(3, 10))
