@@ -27,15 +27,17 @@ SETUP = "CREATE TABLE IF NOT EXISTS totals (drink TEXT PRIMARY KEY, count INTEGE
 ADD = "INSERT INTO totals VALUES (?, ?) ON CONFLICT DO UPDATE SET count = count + excluded.count"
 
 
-async def count(event: Event, db: SqliteTransaction) -> None:
-    """Count an order."""
-    order = event.json()
-    db.defer(ADD, [order["drink"], order["count"]])
+async def count(events: list[Event], db: SqliteTransaction) -> None:
+    """Count a batch of orders."""
+    for event in events:
+        order = event.json()
+        db.defer(ADD, [order["drink"], order["count"]])
 
 
 def listener(conn: Connection, path: Path) -> Listener:
     """Return a listener that keeps the totals in this file."""
-    return Listener(conn, "orders", count, checkpoints=SqliteCheckpoints(path, setup=SETUP), on_error=DeadLetter())
+    store = SqliteCheckpoints(path, setup=SETUP)
+    return Listener(conn, "orders", count, checkpoints=store, batch=500, on_ahead="raise", on_error=DeadLetter())
 
 
 def totals(path: Path) -> dict[str, int]:
@@ -50,7 +52,7 @@ async def order(conn: Connection, *drinks: str) -> WriteResult:
 
 
 async def follow(url: str, path: Path) -> None:
-    """Keep the totals of a server until Ctrl-C or SIGTERM. The listener then finishes its event."""
+    """Keep the totals of a server until Ctrl-C or SIGTERM. The listener then finishes its batch."""
     async with open_connection(url) as conn, run_listeners(listener(conn, path)):
         with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
             await anext(signals)

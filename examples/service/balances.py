@@ -51,6 +51,7 @@ class Balances:
             name="balances",
             standby=True,
             batch=500,
+            on_ahead="raise",
             on_error=DeadLetter(),
         )
 

@@ -16,8 +16,8 @@ from trio_extreme.embedded import open_node
 pytestmark = pytest.mark.slow
 
 TIMEOUT = 60
-MAX_STEP = 12
-"""The most orders that a process counts before the signal is sent."""
+MAX_STEP = 500
+"""The most orders that a process counts before the signal is sent: one batch."""
 ORDERS_PER_KILL = 5 * MAX_STEP
 """Enough to keep the first half of the processes busy, however late the signal comes."""
 
@@ -71,7 +71,8 @@ async def test_a_killed_read_model_equals_an_uninterrupted_one(processes, kills,
     drinks = [f"drink {random.randrange(20)}" for _ in range(kills * ORDERS_PER_KILL)]
     async with open_node() as node, open_connection(node.settings) as conn:
         events = [NewEvent.json("Ordered", {"drink": drink, "count": 1}) for drink in drinks]
-        await conn.append("orders", events)
+        for first in range(0, len(events), ORDERS_PER_KILL):
+            await conn.append("orders", events[first : first + ORDERS_PER_KILL])
         url = f"eventstore://admin:changeit@127.0.0.1:{node.port}"
         before = 0
         for kill in range(kills):

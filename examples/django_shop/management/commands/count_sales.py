@@ -27,7 +27,14 @@ class Command(BaseCommand):
 
     def handle(self, **_options: object) -> None:
         listener = blocking.Listener(
-            conn, "orders", count, checkpoints=DjangoCheckpoints(), standby=True, batch=500, on_error=DeadLetter()
+            conn,
+            "orders",
+            count,
+            checkpoints=DjangoCheckpoints(),
+            standby=True,
+            batch=500,
+            on_ahead="raise",
+            on_error=DeadLetter(),
         )
         signal.signal(signal.SIGTERM, lambda *_: sys.exit())
         with blocking.run_listeners(listener) as running:
