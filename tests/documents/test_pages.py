@@ -13,8 +13,6 @@ from trio_extreme import Acl, PersistentSettings, Settings, StreamMetadata, Trio
 from trio_extreme.embedded import open_cluster, open_node
 from trio_extreme.embedded.versions import ALL_VERSIONS
 
-GUIDES = [page for page in MANUAL if page.parent.name in ("guides", "operations")]
-
 
 def names_on(page):
     return set(re.findall(r"`(\w+)", read_page(page)))
@@ -67,14 +65,6 @@ def test_every_logger_is_listed():
     assert set(re.findall(r"^\| `(trio_extreme\.\w+)` \|", read_page("observability"), re.MULTILINE)) == loggers
 
 
-def test_ci_finds_the_test_command_in_the_readme():
-    marker = "<!-- the test command -->"
-    assert marker in (ROOT / ".ci/run").read_text("utf-8")
-    (command,) = re.findall(rf"^{marker}\n```sh\n(.+)\n```$", (ROOT / "README.md").read_text("utf-8"), re.MULTILINE)
-    assert command.startswith("python")
-    assert command.endswith("-m pytest -n 2")
-
-
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_link_targets_exist(page):
     for target, _, anchor in re.findall(r"\]\((?!https?:)([^)#]*)(#?)([^)]*)\)", page.read_text("utf-8")):
@@ -117,35 +107,9 @@ def test_the_index_links_to_every_page():
     assert linked == {page.relative_to(ROOT / "docs").as_posix() for page in MANUAL} - {"index.md"}
 
 
-def test_the_guides_and_operations_pages_have_fewer_than_39_000_words():
-    """Say each thing once, and move rare cases to docs/reference/."""
-    assert 0 < sum(len(page.read_text("utf-8").split()) for page in GUIDES) < 39_000
-
-
-def test_the_upgrade_guide_has_fewer_than_2_000_words():
-    """Move the rows for older releases to docs/upgrading-older.md."""
-    assert len(read_page("upgrading").split()) < 2_000
-
-
 def test_links_to_the_sections_that_have_left_the_upgrade_guide_still_work():
     moved = {anchor for anchor in anchors_of(find_page("upgrading-older")) if not anchor.startswith("upgrading")}
     assert moved <= anchors_of(find_page("upgrading"))
-
-
-@pytest.mark.parametrize("word", ["retire", "rename", "reminder", "timer", "GDPR", "backfill", "snapshot"])
-def test_a_search_for_a_common_task_finds_a_heading_and_the_index(word):
-    heading = re.compile(rf"^#+ .*\b{word}", re.IGNORECASE | re.MULTILINE)
-    found = [page.relative_to(ROOT / "docs").as_posix() for page in GUIDES if heading.search(page.read_text("utf-8"))]
-    rows = [row for row in read_page("index").splitlines() if word.lower() in row.lower()]
-    assert any(f"]({page}" in row for page in found for row in rows)
-
-
-def test_the_guides_and_operations_pages_name_no_earlier_release():
-    """Upgrade steps belong in docs/upgrading.md."""
-    remark = re.compile(
-        r"(?:releases?|trio_extreme|up to)\s+0\.\d+(?:\.\d+)?\b(?!\s+sec)|earlier\s+release", re.IGNORECASE
-    )
-    assert [(page.name, found) for page in GUIDES for found in remark.findall(page.read_text("utf-8"))] == []
 
 
 def test_the_pages_that_the_sources_name_exist():

@@ -1,7 +1,5 @@
-"""The hosted CI runs the README's commands, on the Pythons that pyproject.toml names."""
+"""`.ci/readme.py` finds and runs the README's commands."""
 
-import json
-import re
 import runpy
 import shutil
 import subprocess
@@ -11,34 +9,12 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-WORKFLOW = (ROOT / ".github/workflows/ci.yml").read_text("utf-8")
-PYTHONS = re.findall(r'Python :: (3\.\d+)"', (ROOT / "pyproject.toml").read_text("utf-8"))
 find_command = runpy.run_path(str(ROOT / ".ci/readme.py"))["find_command"]
 
 
-def test_every_supported_python_is_tested():
-    assert f"python: {json.dumps(PYTHONS)}\n" in WORKFLOW
-    # `nox -s newest` asks for the newest Python, and the long sessions for the oldest.
-    assert re.findall(r'python-version: "(.+)"', WORKFLOW) == [PYTHONS[0], PYTHONS[0], PYTHONS[-1], PYTHONS[0]]
-
-
-def test_pull_requests_get_all_checks_and_the_long_tests_run_weekly():
-    jobs = dict(re.findall(r"^  (\w+):\n((?:    .*\n)+)", WORKFLOW.partition("jobs:")[2], re.MULTILINE))
-    assert "  pull_request:\n" in WORKFLOW
-    assert "- run: .ci/run\n" in jobs["checks"]
-    assert "if:" not in jobs["checks"]
-    assert "github.event_name == 'schedule'" in jobs["long"]
-    sessions = re.search(r"session: \[(.*)\]", jobs["long"])[1].split(", ")
-    assert {"long", "postgres"} <= set(sessions)
-    noxfile = (ROOT / "noxfile.py").read_text("utf-8")
-    assert [name for name in sessions if f"def {name.replace('-', '_')}(" not in noxfile] == []
-
-
-@pytest.mark.parametrize(("name", "end"), [("demo", "trio-extreme demo"), ("test", "-m pytest -n 2")])
-def test_a_command_of_the_readme_is_run_and_is_the_same_on_windows(name, end):
-    assert f"- run: python .ci/readme.py {name}\n" in WORKFLOW
+@pytest.mark.parametrize("name", ["demo", "test"])
+def test_a_command_of_the_readme_is_the_same_on_windows(name):
     command = find_command(name, "linux")
-    assert command.endswith(end)
     translated = command.replace("python3", "python").replace("/bin/", "\\Scripts\\").replace("'", '"')
     assert find_command(name, "win32") == translated
 

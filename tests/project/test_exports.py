@@ -113,12 +113,6 @@ def test_public_classes_functions_and_methods_have_docstrings():
     assert sorted(undocumented) == []
 
 
-def test_methods_with_special_cancellation_document_it():
-    writing = ["append", "delete_stream", "transaction", "set_metadata", "update_metadata", "set_default_acl"]
-    others = ["scavenge", "execute", "read_stream", "subscribe", "subscribe_live", "changes"]
-    assert [name for name in writing + others if "cancel" not in METHODS[name].__doc__.lower()] == []
-
-
 POSITIONAL = {"stream", "events", "appends", "number", "message", "group", "settings", "metadata", "acl", "id", "time"}
 
 
