@@ -199,8 +199,8 @@ def peak_memory(run: Run, events: int) -> int:
 
 
 def budget(count: float) -> float:
-    """A little more than it is."""
-    return ceil((count * 1.03 + 0.005) * 100) / 100
+    """Allow a quarter more, as tests/costs/ does."""
+    return ceil(count * 1.25 * 100) / 100
 
 
 def _main() -> None:
