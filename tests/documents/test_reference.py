@@ -5,19 +5,12 @@ from importlib import import_module
 
 import pytest
 
-from tests.documents.reference import MODULES, PAGE, reference
+from tests.documents.reference import MODULES, reference
 
 
 @pytest.fixture(scope="module")
 def text():
     return reference()
-
-
-@pytest.mark.slow
-def test_the_page_is_current(text):
-    # Without the comparison in the assert, because pytest would print a very long difference.
-    is_current = PAGE.read_text("utf-8") == text
-    assert is_current, "run `python -m tests.documents.reference`"
 
 
 @pytest.mark.parametrize("module", ["trio_extreme", *(f"trio_extreme.{name}" for name in MODULES)])

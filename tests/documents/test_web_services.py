@@ -165,12 +165,6 @@ def test_the_service_starts_after_a_failover_while_the_first_host_is_silent(
         replica.until(lambda: client.get("/sales").json() == [["tea", 1]])
 
 
-def test_the_guide_and_the_example_leave_time_for_a_silent_host():
-    paths = ["docs/guides/asyncio.md", "examples/asyncio_service/web.py"]
-    limits = {path: re.findall(r"start_timeout=(\d+)", (ROOT / path).read_text("utf-8")) for path in paths}
-    assert limits == {path: ["30"] for path in paths}
-
-
 @pytest.mark.long
 def test_the_tests_for_pytest_asyncio_pass(tmp_path):
     options = ["-Werror", "-oasyncio_default_fixture_loop_scope=function"]

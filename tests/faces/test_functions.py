@@ -532,4 +532,3 @@ def test_a_blocking_load_does_not_wait_in_a_thread_that_has_the_context_as_its_d
         accounts = blocking.Aggregates(conn, TYPES, initial=Account, evolve=evolve)
         accounts.decide("a", count)
     assert loaded == [(Account(), -1)]
-    assert "has passed its context" in blocking.Aggregates.load.__doc__

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import trio_extreme
-from tests.faces.stubs import FACES, Stub, path_of
+from tests.faces.stubs import FACES, path_of
 from trio_extreme.faces.classes import KINDS
 
 ROOT = Path(__file__).parents[2]
@@ -49,13 +49,6 @@ def naming_the_generator():
     except (AssertionError, KeyError, FileNotFoundError) as error:
         error.add_note("The .pyi files are generated: run `nox -s generate`, or `python -m tests.faces.stubs`.")
         raise
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", FACES)
-@naming_the_generator()
-def test_the_stub_is_current(name):
-    assert path_of(name).read_text("utf-8") == Stub(name).text()
 
 
 @pytest.mark.parametrize("name", FACES)

@@ -1,0 +1,13 @@
+"""The stubs and the API reference are generated from the signatures and docstrings of the package."""
+
+import pytest
+
+from tests.documents.reference import PAGE, reference
+from tests.faces.stubs import FACES, Stub, path_of
+
+
+@pytest.mark.slow
+def test_the_generated_files_are_current():
+    expected = {path_of(name): Stub(name).text() for name in FACES} | {PAGE: reference()}
+    if outdated := [path.name for path, text in expected.items() if path.read_text("utf-8") != text]:
+        pytest.fail(f"run `.venv/bin/nox -s generate` to update {', '.join(outdated)}", pytrace=False)
