@@ -13,6 +13,9 @@ from trio_extreme import ALL, ANY, CheckpointError, Filter, NewEvent
 from trio_extreme.embedded.grpc import indexes, reading
 
 ORDERS = Filter.by_index("$idx-ce-order")
+PREFIX = Filter.by_stream("$idx-ce-order")
+
+both_spellings = pytest.mark.parametrize("orders", [ORDERS, PREFIX], ids=["by_index", "by_stream"])
 
 
 @pytest.fixture
@@ -43,6 +46,8 @@ async def check_waiting(conn, lag, model, **options):
         for listener in (active, standby, script):
             with pytest.raises(trio.TooSlowError), trio.fail_after(1):
                 await listener.reached(written)
+            with pytest.raises(trio.TooSlowError), trio.fail_after(1):
+                await listener.catch_up()
         await lag.end()
         await standby.reached(written)
         assert model.rows() == [0, 1]
@@ -53,12 +58,40 @@ async def test_reached_waits_for_the_index_in_every_replica(conn, lag, path, ind
     await check_waiting(conn, lag, SqliteModel(path), filter=Filter.by_index(index))
 
 
+async def test_reached_waits_for_an_index_that_is_named_as_a_prefix(conn, lag, path):
+    await check_waiting(conn, lag, SqliteModel(path), filter=PREFIX)
+
+
+@pytest.mark.parametrize("version", ["23.10"])
+@pytest.mark.parametrize("grpc", [False, True])
+async def test_without_indexes_the_prefix_selects_streams(node, conn, seen, grpc):
+    async with connect(node) as over_grpc:
+        listener = listen(over_grpc if grpc else conn, seen, ALL, filter=PREFIX)
+        named = await conn.append("$idx-ce-order-1", NewEvent("Listed"))
+        async with running(listener):
+            await listener.reached(await conn.append("order-1", NewEvent("Placed")))
+            await listener.patch(patched := Seen())
+    assert seen.checkpoints == patched.checkpoints == [named.position]
+
+
+async def test_the_prefix_keeps_the_mark_of_its_stored_checkpoints(conn, seen, store, caplog):
+    first = await conn.append("order-1", NewEvent("Placed"))
+    second = await conn.append("order-1", NewEvent("Placed"))
+    await store.store(ALL, f"{first.position}@$all#bf666ae3")
+    async with running(listener := listen(conn, seen, ALL, filter=PREFIX, checkpoints=store)):
+        await listener.catch_up()
+    assert seen.checkpoints == [second.position]
+    assert (await store.load(ALL)).endswith("@$all#bf666ae3")
+    assert not caplog.records
+
+
 @pytest.mark.slow
 @pytest.mark.postgres
-async def test_reached_waits_for_the_index_with_partitions(conn, lag, dsn, autojump_clock, monkeypatch):
+@both_spellings
+async def test_reached_waits_for_the_index_with_partitions(conn, lag, dsn, autojump_clock, monkeypatch, *, orders):
     autojump_clock.autojump_threshold = float("inf")
     async with jumping_between_statements(autojump_clock, monkeypatch):
-        await check_waiting(conn, lag, PostgresModel(dsn), filter=ORDERS, partitions=2)
+        await check_waiting(conn, lag, PostgresModel(dsn), filter=orders, partitions=2)
     autojump_clock.autojump_threshold = 0
 
 
@@ -140,12 +173,13 @@ async def test_an_event_that_is_indexed_during_the_search_is_not_skipped(conn, l
 
 
 @pytest.mark.parametrize("atomic", [False, True])
-async def test_a_patch_waits_a_moment_for_the_index_and_then_raises(conn, lag, path, seen, atomic):
+@both_spellings
+async def test_a_patch_waits_a_moment_for_the_index_and_then_raises(conn, lag, path, seen, *, atomic, orders):
     async def end_lag():
         await trio.sleep(1)
         await lag.end()
 
-    listener = listen(conn, seen, ALL, filter=ORDERS, checkpoints=SqliteModel(path).store())
+    listener = listen(conn, seen, ALL, filter=orders, checkpoints=SqliteModel(path).store())
     async with running(listener) as nursery:
         indexed = await conn.append("order-1", new_events(1))
         await listener.reached(await conn.append("order-1", new_events(2)))

@@ -15,6 +15,7 @@ from trio_extreme.client.connection import Connection
 from trio_extreme.engine.background import background_check
 from trio_extreme.errors import projection_of
 from trio_extreme.model.filters import Filter
+from trio_extreme.model.indexes import index_named_by
 from trio_extreme.model.values import Credentials
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.reminders import FIRST_REMINDER
@@ -27,12 +28,16 @@ async def expecting_stream(
     conn: Connection, stream: str, credentials: Credentials | None, filter: Filter | None = None
 ) -> AsyncIterator[None]:
     """Look once during the block. That is after a minute, because a new service has no events at first."""
-    index = filter.prefixes[0] if filter is not None and filter.by == "index" else ""
+    named = index_named_by(filter)
+    index = "" if named is None else named.prefixes[0]
     advice = _advise_on_hyphen(index, "$idx-ce-") if index else _advise_on_hyphen(stream, "$ce-")
 
     async def look_at_index() -> None:
         await trio.sleep(FIRST_REMINDER)
         with background_check("an index"):
+            engine = conn._engine
+            if await engine.filter_support.find_index(filter, credentials, engine.requests.deadline()) is None:
+                return
             if not [event async for event in conn.read_all(count=1, filter=filter, credentials=credentials)]:
                 logger.warning("a listener waits for index %r, which is empty; %s", index, advice)
 

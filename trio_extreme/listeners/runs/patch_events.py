@@ -75,7 +75,7 @@ class PatchEvents:
         return await Outage(self._who, "the server").retry(partial(self._source.has_reached, self._last))
 
     async def _has_index_reached(self) -> bool:
-        if self._source.index is None:
+        if not self._source.may_use_index:
             return True
         frontier = await self._source.find_next(self._done or checkpoint_before(self._first))
         return frontier.covers(self._last)

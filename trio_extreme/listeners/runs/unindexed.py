@@ -49,7 +49,9 @@ class UnindexedEvents:
                     return event
             start = max(start, indexed or start)
             self._empty = after, start
-        async for event in self._conn.read_all(start=start, filter=self._filter, credentials=self._credentials):
+        async for event in self._conn.read_all(
+            start=start, filter=self._filter, page_size=1, credentials=self._credentials
+        ):
             if event.position > head:
                 break
             if event.position > start:
