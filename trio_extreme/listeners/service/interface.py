@@ -34,10 +34,12 @@ class Supervised:
     snapshot: Callable[[], ListenerStatus]
     #: The name and the storage of its checkpoint.
     claim: tuple[str, Hashable] | None = None
+    #: Returns a context manager in which the listener knows that `run_listeners` runs it.
+    in_service: Callable[[], AbstractContextManager[None]] = nullcontext
 
     def among(self, block: NamesByStorage, grace: float) -> AbstractContextManager[None]:  # noqa: ARG002
         """Return a context manager in which it knows the listeners of its block, and the time for a shutdown."""
-        return nullcontext()
+        return self.in_service()
 
     def activities(self) -> tuple[ListenerState, dict[int, Activity]]:
         """Return the state, and what each partition of this replica is doing, without measuring the lag."""
