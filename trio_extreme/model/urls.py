@@ -140,6 +140,10 @@ def read_flag(text: str) -> bool:
     return {"true": True, "false": False}[text.lower()]
 
 
+def read_limit(text: str) -> int | None:
+    return None if text.lower() == "none" else int(text)
+
+
 class StatedSeconds(float):
     """A time from a server, or from an option with a unit of its own. It is not suspected of being milliseconds."""
 
@@ -155,7 +159,11 @@ def check_user(user: str) -> None:
         raise InvalidArgument(msg)
 
 
-_WANTED: dict[Parser, str] = {float: "a number", read_flag: "true or false"}
+_WANTED: dict[Parser, str] = {
+    float: "a number",
+    read_flag: "true or false",
+    read_limit: "a whole number, or None for no limit",
+}
 
 
 def convert(name: str, text: str, parse: Parser, wanted: str = "") -> Any:
