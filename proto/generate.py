@@ -35,6 +35,9 @@ PYTHON_TYPES = {
     FieldDescriptorProto.TYPE_ENUM: "int",
 }
 
+# The reply to a request is named like the request, with "Completed". Two requests can also have another one.
+OTHER_REPLIES = {"FilteredReadAllEvents": "ReadAllEventsCompleted", "ScavengeDatabase": "ScavengeDatabaseResponse"}
+
 
 def compile_proto() -> FileDescriptorProto:
     """Compile messages.proto, with its comments."""
@@ -110,7 +113,13 @@ def field_type(field: FieldDescriptorProto) -> tuple[str, str]:
     return f"RepeatedScalarFieldContainer[{single}]", f"Iterable[{single}] | None"
 
 
-def message_stub(message: DescriptorProto, indent: str = "") -> list[str]:
+def reply_type(request: str, file: FileDescriptorProto) -> str:
+    """Return the type of the reply to a message, or an empty text if it is no request for `Connection.execute`."""
+    replies = (f"{request}Completed", OTHER_REPLIES.get(request))
+    return " | ".join(message.name for message in file.message_type if message.name in replies)
+
+
+def message_stub(message: DescriptorProto, indent: str = "", reply: str = "") -> list[str]:
     """Return the lines of one message and of the messages in it."""
     inner = indent + "    "
     lines = [f"{indent}class {message.name}(Message):"]
@@ -130,6 +139,9 @@ def message_stub(message: DescriptorProto, indent: str = "") -> list[str]:
         lines += [f"{inner}def __init__(", f"{inner}    self,", f"{inner}    *,", *arguments, f"{inner}) -> None: ..."]
     else:
         lines.append(f"{inner}def __init__(self) -> None: ...")
+    if reply:
+        # See `Request` in trio_extreme/client/executing.py.
+        lines.append(f"{inner}def _reply_type(self) -> {reply}: ...")
     return [*lines, ""]
 
 
@@ -147,7 +159,7 @@ def stub_module(file: FileDescriptorProto) -> str:
     for enum in file.enum_type:
         lines += enum_stub(enum, "")
     for message in file.message_type:
-        lines += message_stub(message)
+        lines += message_stub(message, reply=reply_type(message.name, file))
     lines += ["def fill_required(message: Message) -> None: ..."]
     return "\n".join(lines) + "\n"
 

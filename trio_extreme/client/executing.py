@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Protocol, TypeVar
+
 from google.protobuf.message import Message
 
 from trio_extreme.engine.requests import RequestManager
@@ -13,6 +15,18 @@ from trio_extreme.operations.writing import TOO_HIGH, Append
 from trio_extreme.wire import schema
 
 _Result = schema.OperationResult
+
+Reply_co = TypeVar("Reply_co", covariant=True)
+
+
+class Request(Protocol[Reply_co]):
+    """A request message, with the type of its reply. The method exists only for type checkers, in `wire/schema.pyi`.
+
+    An overload of `execute` for each request would not work. Without the package types-protobuf, mypy does not know the
+    base class of the messages, and lets every message match the first overload.
+    """
+
+    def _reply_type(self) -> Reply_co: ...
 
 
 async def execute(requests: RequestManager, raw: Raw, credentials: Credentials | None) -> Message:

@@ -101,6 +101,7 @@ class WriteEvents(Message):
         events: Iterable[NewEvent] | None = ...,
         require_master: bool | None = ...,
     ) -> None: ...
+    def _reply_type(self) -> WriteEventsCompleted: ...
 
 class WriteEventsCompleted(Message):
     result: int
@@ -135,6 +136,7 @@ class DeleteStream(Message):
         require_master: bool | None = ...,
         hard_delete: bool | None = ...,
     ) -> None: ...
+    def _reply_type(self) -> DeleteStreamCompleted: ...
 
 class DeleteStreamCompleted(Message):
     result: int
@@ -163,6 +165,7 @@ class TransactionStart(Message):
         expected_version: int | None = ...,
         require_master: bool | None = ...,
     ) -> None: ...
+    def _reply_type(self) -> TransactionStartCompleted: ...
 
 class TransactionStartCompleted(Message):
     transaction_id: int
@@ -188,6 +191,7 @@ class TransactionWrite(Message):
         events: Iterable[NewEvent] | None = ...,
         require_master: bool | None = ...,
     ) -> None: ...
+    def _reply_type(self) -> TransactionWriteCompleted: ...
 
 class TransactionWriteCompleted(Message):
     transaction_id: int
@@ -210,6 +214,7 @@ class TransactionCommit(Message):
         transaction_id: int | None = ...,
         require_master: bool | None = ...,
     ) -> None: ...
+    def _reply_type(self) -> TransactionCommitCompleted: ...
 
 class TransactionCommitCompleted(Message):
     transaction_id: int
@@ -244,6 +249,7 @@ class ReadEvent(Message):
         resolve_link_tos: bool | None = ...,
         require_master: bool | None = ...,
     ) -> None: ...
+    def _reply_type(self) -> ReadEventCompleted: ...
 
 class ReadEventCompleted(Message):
     class ReadEventResult(IntEnum):
@@ -281,6 +287,7 @@ class ReadStreamEvents(Message):
         resolve_link_tos: bool | None = ...,
         require_master: bool | None = ...,
     ) -> None: ...
+    def _reply_type(self) -> ReadStreamEventsCompleted: ...
 
 class ReadStreamEventsCompleted(Message):
     class ReadStreamResult(IntEnum):
@@ -326,6 +333,7 @@ class ReadAllEvents(Message):
         resolve_link_tos: bool | None = ...,
         require_master: bool | None = ...,
     ) -> None: ...
+    def _reply_type(self) -> ReadAllEventsCompleted: ...
 
 class ReadAllEventsCompleted(Message):
     class ReadAllResult(IntEnum):
@@ -446,6 +454,7 @@ class NotHandled(Message):
 
 class ScavengeDatabase(Message):
     def __init__(self) -> None: ...
+    def _reply_type(self) -> ScavengeDatabaseCompleted | ScavengeDatabaseResponse: ...
 
 class ScavengeDatabaseCompleted(Message):
     class ScavengeResult(IntEnum):
@@ -503,6 +512,7 @@ class CreatePersistentSubscription(Message):
         subscriber_max_count: int | None = ...,
         named_consumer_strategy: str | None = ...,
     ) -> None: ...
+    def _reply_type(self) -> CreatePersistentSubscriptionCompleted: ...
 
 class DeletePersistentSubscription(Message):
     subscription_group_name: str
@@ -513,6 +523,7 @@ class DeletePersistentSubscription(Message):
         subscription_group_name: str | None = ...,
         event_stream_id: str | None = ...,
     ) -> None: ...
+    def _reply_type(self) -> DeletePersistentSubscriptionCompleted: ...
 
 class UpdatePersistentSubscription(Message):
     subscription_group_name: str
@@ -551,6 +562,7 @@ class UpdatePersistentSubscription(Message):
         subscriber_max_count: int | None = ...,
         named_consumer_strategy: str | None = ...,
     ) -> None: ...
+    def _reply_type(self) -> UpdatePersistentSubscriptionCompleted: ...
 
 class UpdatePersistentSubscriptionCompleted(Message):
     class UpdatePersistentSubscriptionResult(IntEnum):
@@ -760,6 +772,7 @@ class FilteredReadAllEvents(Message):
         require_master: bool | None = ...,
         filter: Filter | None = ...,
     ) -> None: ...
+    def _reply_type(self) -> ReadAllEventsCompleted | FilteredReadAllEventsCompleted: ...
 
 class FilteredReadAllEventsCompleted(Message):
     class FilteredReadAllResult(IntEnum):
