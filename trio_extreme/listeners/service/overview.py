@@ -60,12 +60,17 @@ class Overview(NamedTuple):
 async def load_overview(store: SqlCheckpoints[Any]) -> Overview:
     """Read the tables. Raises `CheckpointError` if the database cannot be used, or has no table of checkpoints."""
     async with open_session(store, OBSERVER) as session:
-        texts = await session.load_all()
-        views = await load_reports(session)
-        table = DeadLetterTable(session)
-        letters = await table.rows_of_all()
-        lacks_grant = await table.lacks_grant()
-        schemas = await session.list_other_schemas() if isinstance(session, PostgresSession) else []
+        return await read_overview(session)
+
+
+async def read_overview(session: Session) -> Overview:
+    """Read the tables through an open session."""
+    texts = await session.load_all()
+    views = await load_reports(session)
+    table = DeadLetterTable(session)
+    letters = await table.rows_of_all()
+    lacks_grant = await table.lacks_grant()
+    schemas = await session.list_other_schemas() if isinstance(session, PostgresSession) else []
     reports: dict[str, list[PartitionView]] = defaultdict(list)
     for view in views:
         reports[view.listener].append(view)
@@ -129,6 +134,10 @@ def _merge(name: str, count: int, reports: Sequence[PartitionView], letters: Seq
         # Replicas can take turns at an event, so the one that has failed at it may be waiting now.
         if not view.stuck_on and (stuck := next((each for each in of_partition if each.stuck_on), None)):
             view = view._replace(is_stalled=True, stuck_on=stuck.stuck_on, last_error=stuck.last_error)
+        # Only the replica that has skipped events knows that, and another one may have taken over since.
+        problems = [each.problem for each in of_partition if each.problem and each.state == "waiting"]
+        if problems and not view.problem:
+            view = view._replace(is_stalled=True, problem=problems[0])
         own = [row for row in letters if row.key % count == number]
         error = view.last_error or next((row.error for row in own if row.error), None)
         yield view._replace(partition=None if count == 1 else number, last_error=error, dead_letters=len(own))
