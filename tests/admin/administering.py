@@ -8,6 +8,9 @@ from trio_extreme import open_admin
 
 PROTOCOLS = ("http", "grpc")
 
+URL = "esdb://admin:hidden-word@db:2113?tls=false"
+LIST, REPLAY = "PersistentSubscriptions/List", "PersistentSubscriptions/ReplayParked"
+
 
 class Http2Only(trio.abc.Stream):
     """A stream whose peer hangs up on anything but HTTP/2."""

@@ -3,6 +3,7 @@
 import pytest
 import trio
 
+from tests.admin.clusters import ADDRESSES, READY, REDIRECT, SEEDS
 from tests.engine.test_discovery import Names
 from tests.support.web_server import WebServer, told
 from trio_extreme import ConnectFailed, NotAuthenticated, NotMaster, NotReady, OutcomeUnknown, Settings, open_admin
@@ -11,17 +12,12 @@ from trio_extreme.net.http import Response
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
-HOSTS = "admin:changeit@127.0.0.1:2113,127.0.0.1:2114,127.0.0.1:2115"
-ADDRESSES = {"4.1.1": f"eventstore+seeds://{HOSTS}", "26.1": f"esdb://{HOSTS}?tls=false"}
 FAULTS = {
     "killed": lambda cluster, node: cluster.kill(node),
     "paused": lambda cluster, node: node.faults.pause(),
     "not ready": lambda cluster, node: node.faults.not_ready(),
     "isolated": lambda cluster, node: cluster.isolate(node),
 }
-SEEDS = Settings(nodes=["a", "b"], username="admin", password="changeit")
-READY = told({"state": "follower"})
-REDIRECT = Response(307, (("location", "http://c:2113/"),))
 
 
 @pytest.mark.parametrize("version", ADDRESSES)

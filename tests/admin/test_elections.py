@@ -3,9 +3,8 @@
 import pytest
 import trio
 
-from tests.admin.test_cluster import ADDRESSES, READY, REDIRECT, SEEDS
-from tests.admin.test_grpc import http2_only
-from tests.admin.test_grpc_refusals import REPLAY, URL
+from tests.admin.administering import REPLAY, URL, http2_only
+from tests.admin.clusters import ADDRESSES, READY, REDIRECT, SEEDS
 from tests.client.grpc_server import Answer, GrpcServer
 from tests.support.web_server import WebServer, refusing, told
 from trio_extreme import (

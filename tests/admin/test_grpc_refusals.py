@@ -5,6 +5,7 @@ import traceback
 import pytest
 import trio
 
+from tests.admin.administering import LIST, REPLAY, URL
 from tests.client.grpc_server import RESET, SILENCE, Answer, GrpcServer, answer_with
 from tests.support.web_server import WebServer, text_of, told
 from trio_extreme import (
@@ -24,9 +25,7 @@ from trio_extreme import (
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
-URL = "esdb://admin:hidden-word@db:2113?tls=false"
 CLUSTER = "esdb://admin:hidden-word@a:2113,b:2113?tls=false"
-LIST, REPLAY = "PersistentSubscriptions/List", "PersistentSubscriptions/ReplayParked"
 LEADER = (("exception", "not-leader"), ("leader-endpoint-host", "c"), ("leader-endpoint-port", "2113"))
 
 

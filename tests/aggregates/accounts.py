@@ -1,9 +1,15 @@
 """An account, for the tests of commands. Its state is mutable, and `evolve` changes it in place."""
 
 from dataclasses import dataclass, field
+from uuid import UUID
+
+import pytest
 
 from tests.support.server import unique
 from trio_extreme import Aggregates, EventTypes
+from trio_extreme.testing import recorded
+
+ID = UUID(int=1)
 
 
 @dataclass
@@ -63,3 +69,11 @@ async def changes_in(conn, stream="a"):
 
 def warnings_in(caplog):
     return [record.getMessage() for record in caplog.records if record.name == "trio_extreme.commands"]
+
+
+def cause(metadata=b"", **options):
+    return recorded("Ordered", {}, **{"stream": "order-1", "id": ID, "metadata": metadata} | options)
+
+
+def never(*_):
+    pytest.fail("the function was called")

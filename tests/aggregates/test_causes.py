@@ -7,19 +7,24 @@ from uuid import UUID
 
 import pytest
 
-from tests.aggregates.accounts import Account, Deposited, accounts_on, changes_in, deposit, warnings_in, withdraw
-from tests.aggregates.test_commands import never
+from tests.aggregates.accounts import (
+    ID,
+    Account,
+    Deposited,
+    accounts_on,
+    cause,
+    changes_in,
+    deposit,
+    never,
+    warnings_in,
+    withdraw,
+)
 from tests.support.server import unique
 from trio_extreme import InvalidArgument, NewEvent, OutcomeUnknown, WrongExpectedVersion
 from trio_extreme.messages import Command
 from trio_extreme.testing import recorded
 
-ID = UUID(int=1)
 one_version = pytest.mark.parametrize("version", ["4.1.1"])
-
-
-def cause(metadata=b"", **options):
-    return recorded("Ordered", {}, **{"stream": "order-1", "id": ID, "metadata": metadata} | options)
 
 
 async def metadata_in(conn, stream="a"):

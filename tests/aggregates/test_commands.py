@@ -19,6 +19,7 @@ from tests.aggregates.accounts import (
     changes_in,
     deposit,
     evolve,
+    never,
     withdraw,
 )
 from tests.support.listening import running
@@ -44,10 +45,6 @@ from trio_extreme import (
 )
 from trio_extreme.embedded import open_cluster
 from trio_extreme.messages import Command
-
-
-def never(_):
-    pytest.fail("the function was called")
 
 
 @pytest.mark.server

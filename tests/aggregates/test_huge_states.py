@@ -9,7 +9,7 @@ import pytest
 from pydantic import BaseModel, BeforeValidator, Field, PlainSerializer
 
 from tests.aggregates.accounts import accounts_on, deposit, warnings_in
-from tests.aggregates.test_snapshot_states import run_commands
+from tests.aggregates.snapshots import run_commands
 from trio_extreme import InvalidArgument, Snapshots
 
 pytestmark = pytest.mark.parametrize("version", ["4.1.1"])

@@ -16,12 +16,12 @@ from tests.aggregates.accounts import (
     Overdrawn,
     Withdrawn,
     accounts_on,
+    cause,
     changes_in,
     deposit,
     warnings_in,
     withdraw,
 )
-from tests.aggregates.test_causes import cause
 from trio_extreme import (
     ANY,
     NO_STREAM,

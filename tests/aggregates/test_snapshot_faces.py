@@ -2,8 +2,7 @@
 
 import pytest
 
-from tests.aggregates.accounts import TYPES, Account, deposit, evolve
-from tests.aggregates.test_causes import cause
+from tests.aggregates.accounts import TYPES, Account, cause, deposit, evolve
 from tests.faces.conftest import face, server, settings
 from tests.faces.using import in_face, opened
 from trio_extreme import InvalidArgument, Snapshots

@@ -10,7 +10,7 @@ from pydantic import BaseModel, Field, RootModel, TypeAdapter, create_model
 from typing_extensions import TypedDict
 
 from tests.aggregates.accounts import accounts_on, warnings_in
-from tests.aggregates.test_snapshots import append_ones, stored_in, take_snapshot, version
+from tests.aggregates.snapshots import append_ones, stored_in, take_snapshot, version
 from trio_extreme import NewEvent, Snapshots
 
 __all__ = ["version"]

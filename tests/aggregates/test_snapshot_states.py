@@ -13,13 +13,11 @@ from zoneinfo import ZoneInfo
 import pytest
 from pydantic import AfterValidator, BaseModel, Field, SecretStr
 
-from tests.aggregates.accounts import Deposited, accounts_on, deposit, warnings_in
-from tests.aggregates.test_snapshots import stored_in
+from tests.aggregates.accounts import Deposited, accounts_on, warnings_in
+from tests.aggregates.snapshots import SECRET, run_commands, stored_in
 from trio_extreme import Aggregates, EventTypes, InvalidArgument, Snapshots
 
 pytestmark = pytest.mark.parametrize("version", ["4.1.1"])
-
-SECRET = "ana@x.org"
 
 
 @dataclass(frozen=True)
@@ -121,15 +119,6 @@ INEXACT = {
     "no JSON": (bytes, b"\xff" + SECRET.encode(), "PydanticSerializationError"),
     "too large": (str, "x" * 999_999, "the state has 1000001 bytes as JSON; keep it within 1000000 bytes"),
 }
-
-
-async def run_commands(conn, declared, state):
-    """Send three commands whose events lead to this state."""
-    snapshots = Snapshots("state", declared, version=1, every=1)
-    accounts = accounts_on(conn, initial=lambda: 0, evolve=lambda *_: state, snapshots=snapshots)
-    for function in (deposit(1), deposit(), deposit()):
-        await accounts.decide("a", function)
-    return accounts_on(conn, initial=lambda: 0, evolve=lambda *_: "computed", snapshots=snapshots)
 
 
 @pytest.mark.parametrize("name", EXACT)

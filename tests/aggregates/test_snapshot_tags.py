@@ -10,9 +10,8 @@ from pydantic import AfterValidator, BaseModel, Discriminator, Field, RootModel,
 from pydantic_core import PydanticCustomError
 from typing_extensions import TypedDict
 
-from tests.aggregates.accounts import accounts_on, warnings_in
-from tests.aggregates.test_snapshot_states import SECRET, run_commands
-from tests.aggregates.test_snapshots import never, stored_in, version
+from tests.aggregates.accounts import accounts_on, never, warnings_in
+from tests.aggregates.snapshots import SECRET, run_commands, stored_in, version
 from trio_extreme import NewEvent, Snapshots
 
 __all__ = ["version"]

@@ -7,7 +7,7 @@ import pytest
 
 from tests.checkpoints.drivers import Alchemy, each_driver, inserting, replicas
 from tests.checkpoints.models import SETUP, SqliteModel
-from tests.checkpoints.test_drivers import OTHERS, PARK, Shop, settings, shop, start
+from tests.checkpoints.shop import OTHERS, PARK, Shop, settings, shop, start
 from tests.faces.using import AIO, until
 from trio_extreme import blocking
 

@@ -7,9 +7,9 @@ import pytest
 from psycopg.sql import SQL, Identifier
 
 from tests.checkpoints.drivers import DRIVERS, handlers_of
-from tests.checkpoints.test_drivers import settings
+from tests.checkpoints.shop import settings
 from tests.faces.using import write
-from tests.listeners.diagnostics.test_changing_a_service import logged
+from tests.support.listening import logged
 from tests.support.postgres import PASSWORD, query
 from trio_extreme import ALL, STOP, Filter, blocking
 from trio_extreme.checkpoints.sql.postgres import other_schemas, tables

@@ -7,11 +7,11 @@ from functools import partial
 from math import inf
 
 import pytest
-import sqlalchemy
 
 from tests.checkpoints.drivers import DRIVERS, LENDING, each_driver, inserting
+from tests.checkpoints.hooks import after_commit, publishing
 from tests.checkpoints.models import AlchemyModel, PostgresModel, SqliteModel
-from tests.checkpoints.test_drivers import LOCKS, PARK, settings, shop, start
+from tests.checkpoints.shop import LOCKS, PARK, settings, shop, start
 from tests.support.helpers import new_events
 from tests.support.listening import listen, running
 from trio_extreme import CheckpointError, Handlers, Retry, SqliteCheckpoints
@@ -98,13 +98,6 @@ async def test_the_stores_for_trio_do_the_same(conn, dsn, path, autojump_clock, 
 # --- after the commit
 
 
-def after_commit(driver, db, function):
-    if driver is DRIVERS["django"]:
-        db.on_commit(function)
-    else:
-        sqlalchemy.event.listen(getattr(db, "sync_session", db), "after_commit", lambda _: function())
-
-
 def calling(driver, function):
     """Return a handler that inserts its event, and calls `function(number)` after the commit."""
 
@@ -152,22 +145,6 @@ def test_a_hook_that_raises_ends_the_listener_after_the_other_events_hooks(drive
     start(calling(driver, send), **options).until_at(39)
     assert sorted([*sent, 10]) == shop.rows() == list(range(40))
     assert shop.parked() == []
-
-
-def publishing(driver, errors, sent):
-    """Return a handler with two hooks for each even event. The first hook raises the error for the event's number."""
-
-    def publish(number):
-        if number in errors:
-            raise errors[number]("the card 4111")
-
-    async def handle(event, db):
-        await inserting(driver)(event, db)
-        if event.number % 2 == 0:
-            after_commit(driver, db, partial(publish, event.number))
-            after_commit(driver, db, partial(sent.append, event.number))
-
-    return handle
 
 
 @each_driver(LENDING)

@@ -12,7 +12,7 @@ import pytest
 from sqlalchemy import NullPool, event
 
 from tests.checkpoints.drivers import DRIVERS, each_driver, inserting, replicas
-from tests.checkpoints.test_drivers import LIVE, LOCKS, OFFLINE, OTHERS, WAITING, role, settings, shop
+from tests.checkpoints.shop import LIVE, LOCKS, OFFLINE, OTHERS, WAITING, role, settings, shop
 from tests.support.postgres import PASSWORD, SilentHost, free_port
 from trio_extreme import CheckpointError, PostgresCheckpoints
 from trio_extreme.checkpoints.base import DatabaseUnavailable

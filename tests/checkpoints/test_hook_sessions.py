@@ -8,7 +8,7 @@ from sqlalchemy import text
 from sqlalchemy.orm import Session, sessionmaker
 
 from tests.checkpoints.drivers import ALCHEMY, each_driver, inserting
-from tests.checkpoints.test_drivers import LOCKS, settings, shop, start
+from tests.checkpoints.shop import LOCKS, settings, shop, start
 from tests.faces.using import PATIENCE, wait_until
 from tests.support.helpers import new_events
 from trio_extreme import STOP, CheckpointError, blocking

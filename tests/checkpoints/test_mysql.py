@@ -10,7 +10,7 @@ from sqlalchemy import NullPool, create_engine, text
 
 from tests.checkpoints.drivers import MYSQL_DRIVERS, inserting, replicas
 from tests.checkpoints.models import ROWS
-from tests.checkpoints.test_drivers import LIVE, OFFLINE, PARK, Shop, settings
+from tests.checkpoints.shop import LIVE, OFFLINE, PARK, Shop, settings
 from tests.documents.upgrade_steps import code_in_step
 from tests.faces.using import wait_until
 from tests.support.postgres import PASSWORD

@@ -13,7 +13,7 @@ from sqlalchemy import NullPool
 
 from tests.checkpoints.drivers import MYSQL_DRIVERS, replicas
 from tests.checkpoints.models import ROOT
-from tests.checkpoints.test_drivers import settings
+from tests.checkpoints.shop import settings
 from tests.support.postgres import PASSWORD, TIMEOUT
 from trio_extreme import CheckpointError
 from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints

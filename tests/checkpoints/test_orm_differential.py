@@ -11,7 +11,7 @@ from sqlalchemy import NullPool, orm, text
 
 from tests.checkpoints.drivers import DRIVERS, LENDING, MYSQL_DRIVERS, Alchemy, Django, replicas
 from tests.checkpoints.orders import TABLES, AlchemyOrders, DjangoOrders, random_events
-from tests.checkpoints.test_drivers import settings
+from tests.checkpoints.shop import settings
 from tests.faces.using import AIO, BLOCKING
 from trio_extreme import Park, Retry, Skip, Stop, blocking
 from trio_extreme.checkpoints.django import DjangoCheckpoints

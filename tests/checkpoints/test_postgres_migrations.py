@@ -8,22 +8,17 @@ import pytest
 import trio
 
 from tests.checkpoints.models import PostgresModel, until
-from tests.sessions.steps import TCP
+from tests.checkpoints.real_clock import node
 from tests.support.helpers import new_events
 from tests.support.listening import listen, running
 from trio_extreme import Handlers, ListenerState, NewEvent, Park, PostgresCheckpoints, Skip
 from trio_extreme.checkpoints import DatabaseUnavailable
-from trio_extreme.embedded import open_node
+
+__all__ = ["node"]
 
 pytestmark = pytest.mark.postgres
 PARK = Park("parked")
 TIME_OUT = "DO $$ BEGIN RAISE lock_not_available; END $$"
-
-
-@pytest.fixture
-async def node():
-    async with open_node(port=None, version=TCP) as opened:
-        yield opened
 
 
 @pytest.fixture

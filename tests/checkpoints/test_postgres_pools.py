@@ -1,13 +1,13 @@
 """Listeners behind a real PgBouncer."""
 
 import threading
-from contextlib import ExitStack, contextmanager
 
 import psycopg
 import pytest
 import trio
 
 from tests.checkpoints.models import PostgresModel
+from tests.checkpoints.pools import REFUSAL, sessions
 from tests.sessions.steps import TCP
 from tests.support.helpers import new_events
 from tests.support.listening import listen, running
@@ -16,26 +16,12 @@ from trio_extreme import CheckpointError, ListenerState, Skip
 from trio_extreme.embedded import open_node
 
 pytestmark = pytest.mark.postgres
-REFUSAL = "a pool that shares sessions, such as PgBouncer in transaction mode.*use the direct address"
-LEFT_BEHIND = """
-    SELECT name FROM pg_settings WHERE source = 'session' AND name <> 'application_name'
-    UNION ALL SELECT statement FROM pg_prepared_statements
-    UNION ALL SELECT locktype FROM pg_locks WHERE locktype = 'advisory'
-"""
 
 
 @pytest.fixture
 async def node():
     async with open_node(port=None, version=TCP) as opened:
         yield opened
-
-
-@contextmanager
-def sessions(dsn, count):
-    """Take this many sessions of the pool at once. Yield what earlier clients have left in them."""
-    with ExitStack() as stack:
-        clients = [stack.enter_context(psycopg.connect(dsn)) for _ in range(count)]
-        yield [row for client in clients for row in client.execute(LEFT_BEHIND)]
 
 
 async def test_replicas_work_in_session_mode_and_leave_nothing_behind(conn, pgbouncer):

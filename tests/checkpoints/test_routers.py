@@ -9,8 +9,8 @@ import pytest
 from sqlalchemy import Connection, NullPool, func, orm, select
 
 from tests.checkpoints.drivers import DRIVERS, each_driver
-from tests.checkpoints.test_drivers import settings, shop, start
-from tests.checkpoints.test_sqlalchemy import Seen, plain, sessions_of
+from tests.checkpoints.orm import Seen, plain, sessions_of
+from tests.checkpoints.shop import settings, shop, start
 from trio_extreme.checkpoints.django import DjangoCheckpoints
 from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints
 

@@ -6,7 +6,7 @@ import pytest
 from sqlalchemy import text
 
 from tests.checkpoints.drivers import DRIVERS, each_driver, inserting
-from tests.checkpoints.test_drivers import settings, shop, start
+from tests.checkpoints.shop import settings, shop, start
 from tests.faces.using import PATIENCE
 from trio_extreme import Skip
 

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from tests.checkpoints.models import SETUP, until
-from tests.checkpoints.test_postgres_migrations import node
+from tests.checkpoints.real_clock import node
 from tests.support.listening import listen, running
 from tests.support.postgres import query
 from trio_extreme import PostgresCheckpoints

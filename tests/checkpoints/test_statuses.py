@@ -8,7 +8,7 @@ import trio
 
 from tests.checkpoints.drivers import each_driver, handlers_of, inserting
 from tests.checkpoints.models import SETUP, blocks_of
-from tests.checkpoints.test_drivers import settings
+from tests.checkpoints.shop import settings
 from tests.faces.using import AIO, until, wait_until, write
 from tests.support.postgres import PASSWORD, query
 from trio_extreme import PostgresCheckpoints, blocking

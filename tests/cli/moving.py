@@ -9,15 +9,16 @@ from pathlib import Path
 import trio
 
 from tests.cli.shell import TIMEOUT, run
-from tests.cli.test_listed_steps import steps_of, url_of, use
 from tests.copying.helpers import read
 from tests.support.systems import needs_sh, require
-from trio_extreme import ProjectionFaulted
+from trio_extreme import START, PersistentSettings, ProjectionFaulted, open_admin, open_connection
 
 _RECORDER = """#!/bin/sh
 printf '%s\\0' "$@" > "$0.arguments"
 cat > "$0.input"
 """
+
+EAGER = PersistentSettings(resolve_link_tos=True, start_from=START, checkpoint_min_count=1, checkpoint_max_count=1)
 
 
 def settle(server):
@@ -107,3 +108,24 @@ def describe(server):
         return found
 
     return use(server, look)
+
+
+def url_of(server, *, grpc=True, login="admin:changeit"):
+    tcp = f"eventstore://{login}@{server.address}?http_port={server.http_port}"
+    return f"esdb://{login}@127.0.0.1:{server.http_port}?tls=false" if grpc else tcp
+
+
+def use(server, function):
+    """Call an async function with a connection and an `Admin`."""
+
+    async def connected():
+        async with open_connection(url_of(server)) as conn, open_admin(url_of(server)) as admin:
+            with trio.fail_after(TIMEOUT):
+                return await function(conn, admin)
+
+    return trio.run(connected)
+
+
+def steps_of(result):
+    assert result.code == 0, result.err
+    return [line[2:] for line in result.err.partition("in this order:\n")[2].splitlines() if line.startswith("  ")]

@@ -5,8 +5,8 @@ import re
 
 import pytest
 
+from tests.cli.exporting import numbers, wait_for_links
 from tests.cli.shell import numbered
-from tests.cli.test_restore import numbers, wait_for_links
 from tests.copying.helpers import EMITTED
 from trio_extreme import Connection, NewEvent
 

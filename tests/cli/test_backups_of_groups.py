@@ -2,9 +2,9 @@
 
 import pytest
 
+from tests.cli.exporting import first_delivered, once_the_end_is_fixed, use
+from tests.cli.moving import url_of
 from tests.cli.shell import numbered
-from tests.cli.test_busy_exports import first_delivered, once_the_end_is_fixed, use
-from tests.cli.test_listed_steps import url_of
 from trio_extreme import NewEvent, PersistentSettings
 
 LISTS = "$persistentSubscriptionConfig"

@@ -8,10 +8,10 @@ from unittest.mock import patch
 import pytest
 import trio
 
-from tests.cli.moving import Move, settle
-from tests.cli.shell import TIMEOUT, InThread, numbered, run
+from tests.cli.exporting import first_delivered, once_the_end_is_fixed, use
+from tests.cli.moving import Move, settle, url_of
+from tests.cli.shell import InThread, numbered, run
 from tests.cli.test_export import exported
-from tests.cli.test_listed_steps import url_of
 from tests.copying.helpers import EAGER, read
 from trio_extreme import (
     ALL,
@@ -25,8 +25,6 @@ from trio_extreme import (
     NewEvent,
     Position,
     StreamDeleted,
-    open_admin,
-    open_connection,
 )
 from trio_extreme.cli.shared.output import write
 
@@ -36,19 +34,6 @@ both_protocols = pytest.mark.parametrize("grpc", [False, True])
 @pytest.fixture
 def server_options():
     return {"version": "23.10"}
-
-
-@contextmanager
-def once_the_end_is_fixed(change):
-    """Call `change` with the export's connection, before an export of `$all` reads its first event."""
-
-    async def head_then_change(conn, head=Connection.head):
-        end = await head(conn)
-        await change(conn)
-        return end
-
-    with patch.object(Connection, "head", head_then_change):
-        yield
 
 
 @contextmanager
@@ -64,11 +49,6 @@ def at_each_write(change):
         patch.object(Connection, "read_all", partialmethod(Connection.read_all, page_size=10)),
     ):
         yield
-
-
-async def first_delivered(conn, stream, group):
-    async with conn.subscribe_persistent(stream, group) as consumer:
-        return await anext(consumer)
 
 
 # --- groups
@@ -176,18 +156,6 @@ def test_a_plain_import_warns_of_events_that_only_a_restore_uses(admin, server, 
 # --- random changes
 
 STREAMS = ["order-0", "order-1", "order-2", "cart"]
-
-
-def use(server, function):
-    """Call an async function with a connection and an `Admin`, over gRPC if the server has it."""
-
-    async def connected():
-        url = server._node.connection_string if server._node.store.version.has_grpc else server.admin_url
-        async with open_connection(url) as conn, open_admin(url) as admin:
-            with trio.fail_after(TIMEOUT):
-                return await function(conn, admin)
-
-    return trio.run(connected)
 
 
 class Operators:

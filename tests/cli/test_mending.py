@@ -3,8 +3,7 @@
 import pytest
 import trio
 
-from tests.cli.moving import Move, describe
-from tests.cli.test_listed_steps import EAGER, url_of, use
+from tests.cli.moving import EAGER, Move, describe, url_of, use
 from tests.copying.projecting import create_by_http, query
 from trio_extreme import ALL, Admin, Filter, NewEvent, OperationTimedOut
 

@@ -11,8 +11,7 @@ from random import Random
 import pytest
 import trio
 
-from tests.cli.moving import Move, describe, settle
-from tests.cli.test_listed_steps import EAGER, use
+from tests.cli.moving import EAGER, Move, describe, settle, use
 from trio_extreme import ALL, Acl, ConsumerStrategy, FileCheckpoints, Listener, NakAction, NewEvent
 
 SOURCES = {"log": ALL, "category": "$ce-order"}

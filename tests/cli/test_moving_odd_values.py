@@ -19,9 +19,8 @@ from random import Random
 
 import pytest
 
-from tests.cli.moving import Move
+from tests.cli.moving import Move, url_of, use
 from tests.cli.shell import TIMEOUT, numbered, run
-from tests.cli.test_listed_steps import url_of, use
 from tests.copying.helpers import read
 from tests.support.other_clients import ODD_MEMBERS, store_metadata, stored_metadata
 from trio_extreme import ALL, AccessDenied, Credentials, NewEvent

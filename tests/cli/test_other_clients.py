@@ -5,8 +5,8 @@ import re
 
 import pytest
 
+from tests.cli.moving import steps_of, url_of
 from tests.cli.shell import numbered, run
-from tests.cli.test_listed_steps import steps_of, url_of
 from tests.copying.helpers import log, read
 from tests.support.other_clients import ODD_MEMBERS, store_metadata, stored_metadata, unchecked
 from trio_extreme import NewEvent, PersistentSettings

@@ -17,8 +17,8 @@ from unittest.mock import patch
 import pytest
 import trio
 
+from tests.cli.moving import steps_of, url_of, use
 from tests.cli.shell import TIMEOUT, InThread, run
-from tests.cli.test_listed_steps import steps_of, url_of, use
 from tests.copying.helpers import read
 from trio_extreme import ALL, ANY, Connection, DeadLetter, Listener, NewEvent, SqliteCheckpoints, run_listeners
 

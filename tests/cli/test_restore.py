@@ -9,6 +9,7 @@ from uuid import uuid4
 import pytest
 import trio
 
+from tests.cli.exporting import numbers, wait_for_links
 from tests.cli.shell import numbered
 from tests.copying.helpers import EAGER, EMITTED, read, shown
 from trio_extreme import Acl, Connection, Filter, NakAction, NewEvent, StreamDeleted, StreamMetadata, open_connection
@@ -31,19 +32,6 @@ def grpc(other):
 
 def truncate(server, stream, before):
     server.call(lambda conn: conn.update_metadata(stream, truncate_before=before))
-
-
-def numbers(server, stream):
-    return [event.number for event in server.call(lambda conn: read(conn, stream))]
-
-
-def wait_for_links(server, stream, count):
-    async def wait(conn):
-        with trio.fail_after(20):
-            async with conn.subscribe(stream, start=count - 1) as links:
-                await anext(links)
-
-    server.call(wait)
 
 
 def fill(server):

@@ -6,8 +6,8 @@ from datetime import timedelta
 
 import pytest
 
+from tests.cli.moving import url_of
 from tests.cli.shell import numbered
-from tests.cli.test_listed_steps import url_of
 from trio_extreme import END, NewEvent, Position, StreamMetadata
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
+from tests.cli.moving import url_of, use
 from tests.cli.shell import numbered, run
-from tests.cli.test_listed_steps import url_of, use
 from trio_extreme import ALL, PersistentSettings
 
 pytestmark = pytest.mark.slow

@@ -5,8 +5,8 @@ import json
 import pytest
 import trio
 
+from tests.cli.exporting import numbers, wait_for_links
 from tests.cli.shell import numbered
-from tests.cli.test_restore import numbers, wait_for_links
 from tests.copying.projecting import query
 from tests.support.postgres import dsn, postgres
 from trio_extreme import FileCheckpoints, NewEvent, PostgresCheckpoints, SqliteCheckpoints

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.aggregates.accounts import accounts_on, deposit
-from tests.aggregates.test_snapshots import stored_in
+from tests.aggregates.snapshots import stored_in
 from tests.cli.moving import Move
 from tests.cli.shell import run
 from trio_extreme import Snapshots

@@ -6,39 +6,19 @@ from functools import partial
 import psycopg
 import pytest
 
+from tests.cli.translating import shop, translate
 from tests.support.postgres import dsn, postgres
 from tests.support.versions import Shop, add_role, catch_up
-from trio_extreme import NewEvent, blocking
+from trio_extreme import blocking
 
-__all__ = ["add_role", "dsn", "postgres"]
+__all__ = ["add_role", "dsn", "postgres", "shop", "translate"]
 
 pytestmark = pytest.mark.postgres
 
 
 @pytest.fixture
-def shop(server, dsn):
-    # The copy leaves these out, so all positions differ.
-    server.append("noise", *[NewEvent("Noise", b"x" * 1000) for _ in range(20)])
-    with blocking.open_connection(server.admin_url) as conn:
-        shop = Shop(conn, dsn)
-        shop.order(4)
-        yield shop
-
-
-@pytest.fixture
 def target(start_server):
     return start_server()
-
-
-@pytest.fixture
-def translate(admin, server, target, shop):
-    """A function that copies the orders to the target, and runs `translate`."""
-
-    def run(*arguments, dsn=shop.dsn):
-        assert admin("copy --cut-over --filter-streams orders-", server.admin_url, target.admin_url).code == 0
-        return admin("translate", server.admin_url, target.admin_url, "--postgres", dsn, *arguments)
-
-    return run
 
 
 def translated(shop):

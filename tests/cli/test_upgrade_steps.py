@@ -15,10 +15,9 @@ from uuid import uuid4
 
 import pytest
 
-from tests.cli.moving import settle
+from tests.cli.moving import settle, use
 from tests.cli.shell import numbered
-from tests.cli.test_listed_steps import use
-from tests.cli.test_translate_versions import shop, translate
+from tests.cli.translating import shop, translate
 from tests.copying.helpers import read
 from tests.documents.upgrade_steps import code_in_step
 from tests.support.postgres import dsn, postgres

@@ -4,6 +4,7 @@ import pytest
 import trio
 import trio.testing
 
+from tests.client.appending import ROUND_TRIP, interleaved, stored
 from tests.support.helpers import assert_nothing_left
 from tests.support.link import open_link
 from trio_extreme import (
@@ -21,7 +22,6 @@ from trio_extreme.embedded import User, open_cluster, open_node
 from trio_extreme.messages import Command
 
 JANE = Credentials("jane", "x")
-ROUND_TRIP = 0.1
 
 
 @pytest.fixture(params=["23.10", "26.1"])
@@ -43,14 +43,6 @@ async def conn(node):
     ):
         yield opened
         assert_nothing_left(opened)
-
-
-def interleaved(count, streams=7):
-    return [NewAppend(f"s-{n % streams}", NewEvent(str(n)), expected=n // streams - 1) for n in range(count)]
-
-
-async def stored(conn):
-    return [int(event.type) async for event in conn.read_all() if event.stream.startswith("s-")]
 
 
 @pytest.mark.slow

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from tests.client.test_append_many import ROUND_TRIP, interleaved, stored
-from tests.engine.test_renewal import Provider
+from tests.client.appending import ROUND_TRIP, interleaved, stored
 from tests.support.helpers import assert_nothing_left
 from tests.support.link import open_link
+from tests.support.tokens import Provider
 from trio_extreme import AppendsFailed, NewAppend, NewEvent, NotReady, Settings, open_connection
 from trio_extreme.embedded import open_cluster, open_node
 from trio_extreme.messages import Command

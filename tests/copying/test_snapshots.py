@@ -3,7 +3,7 @@
 import pytest
 
 from tests.aggregates.accounts import Account, Deposited, changes_in, deposit, warnings_in
-from tests.aggregates.test_snapshots import Jobs, snapshots_of, stored_in
+from tests.aggregates.snapshots import Jobs, snapshots_of, stored_in
 from tests.copying.helpers import scavenge
 from trio_extreme import Acl, Filter, NewEvent
 

@@ -11,9 +11,8 @@ import pytest
 from tests.cli.shell import run
 from tests.documents.pages import read_page
 from tests.documents.test_versions import _environment, release
-from tests.documents.test_versions_of_0_9 import FORMER_DJANGO
 from tests.documents.upgrade_steps import code_in_step
-from tests.documents.versioned import block_with, edited
+from tests.documents.versioned import FORMER_DJANGO, block_with, edited
 from tests.faces.using import wait_until
 from tests.support.postgres import dsn, postgres
 from tests.support.versions import ITEMS, PATIENCE, SETUP, add_role, catch_up, shop

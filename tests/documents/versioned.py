@@ -103,6 +103,14 @@ DJANGO = {
     "reports/management/commands/listen.py": block_with("class Command"),
 }
 
+FORMER_DJANGO = {
+    "views.py": DJANGO["views.py"],
+    "wsgi.py": WSGI + former_block_with("commands.listen import"),
+    "reports/__init__.py": "",
+    "reports/models.py": former_block_with("class Sale"),
+    "reports/management/commands/listen.py": former_block_with("class Command"),
+}
+
 
 def django_settings(dsn, *, has_pool):
     url = urlsplit(dsn)

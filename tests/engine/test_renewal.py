@@ -9,6 +9,7 @@ import trio
 from tests.admin.administering import PROTOCOLS, admin_of
 from tests.client.grpc_server import Answer, GrpcServer, answer_with
 from tests.support.helpers import assert_nothing_left, new_events
+from tests.support.tokens import Provider
 from trio_extreme import (
     AccessDenied,
     Credentials,
@@ -23,28 +24,6 @@ from trio_extreme.client.transports import transport_for
 from trio_extreme.embedded import User, open_node
 from trio_extreme.engine.nodes import Discovery
 from trio_extreme.messages import Command
-
-
-class Provider:
-    """An identity provider whose tokens get longer, and of which the node knows only the last."""
-
-    def __init__(self):
-        self.tokens = {"t": "admin"}
-        self.calls = 0
-        self.seconds = 0.5
-        self.error = None
-
-    def expire(self, login="admin"):
-        (token,) = self.tokens
-        self.tokens.clear()
-        self.tokens[token + "t"] = login
-
-    async def __call__(self):
-        self.calls += 1
-        await trio.sleep(self.seconds)
-        if self.error:
-            raise self.error
-        return Credentials(token=next(iter(self.tokens)))
 
 
 @pytest.fixture

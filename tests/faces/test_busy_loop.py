@@ -3,11 +3,10 @@
 import asyncio
 import subprocess
 import sys
-import time
 
 import pytest
 
-from tests.faces.using import cancel, in_face
+from tests.faces.using import cancel, compute, in_face
 from tests.support.helpers import new_events
 from trio_extreme import Connected, Settings, aio
 
@@ -31,14 +30,6 @@ def settings(version):
     with subprocess.Popen([sys.executable, "-c", NODE, version], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as node:
         port, grpc = node.stdout.readline().split()
         yield Settings(host="127.0.0.1", port=int(port), grpc=grpc == b"True", username="admin", password="changeit")
-
-
-async def compute():
-    while True:
-        end = time.perf_counter() + 0.002
-        while time.perf_counter() < end:
-            pass
-        await asyncio.sleep(0)
 
 
 @in_face

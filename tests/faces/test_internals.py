@@ -9,7 +9,7 @@ from contextlib import suppress
 
 import pytest
 
-from tests.faces.test_acks import ALL_FIVE, consume, ctrl_c, interrupt, settings
+from tests.faces.consuming import ALL_FIVE, consume, ctrl_c, interrupt, settings
 from tests.faces.using import AIO, in_face, opened, rest_of_group
 from trio_extreme import START, PersistentSettings, aio, blocking
 from trio_extreme.faces import auto_ack, classes

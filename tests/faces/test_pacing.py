@@ -6,8 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.faces.test_busy_loop import compute
-from tests.faces.using import AIO, cancel, in_face, until
+from tests.faces.using import AIO, cancel, compute, in_face, until
 from trio_extreme import aio
 from trio_extreme.faces import pacing
 from trio_extreme.faces.thread import TrioThread

@@ -295,3 +295,11 @@ def store_for(face, *, delay=lambda: 0):
 def handled_by(checkpoint):
     """Return how many events of a stream this checkpoint stands for."""
     return 0 if checkpoint is None else int(checkpoint.partition("@")[0]) + 1
+
+
+async def compute():
+    while True:
+        end = time.perf_counter() + 0.002
+        while time.perf_counter() < end:
+            pass
+        await asyncio.sleep(0)

@@ -3,8 +3,8 @@
 import pytest
 import trio
 
+from tests.grpc.appending import append, lengths, record, start_append, to_new_streams
 from tests.grpc.client import named, open_client, proposed, read_options
-from tests.grpc.test_several_streams import append, lengths, record, start_append, to_new_streams
 from trio_extreme.embedded import open_node
 from trio_extreme.embedded.grpc import http2
 

@@ -6,15 +6,14 @@ Behind a proxy, another client's call can make a server fail ours in this way wi
 import pytest
 
 from tests.admin.administering import admin_of
+from tests.grpc.failing import JOIN, READ, fail, first_number
 from tests.support.grpc_nodes import open_over_grpc
 from tests.support.helpers import new_events
 from trio_extreme import ALL, ANY, START, Filter, OutcomeUnknown, PersistentSettings, ServerError
-from trio_extreme.embedded.grpc.errors import handler_failed
 from trio_extreme.grpc.calls import CallFailed, Status
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
-READ, JOIN = "Streams/Read", "PersistentSubscriptions/Read"
 FROM_START = PersistentSettings(start_from=START)
 
 
@@ -24,25 +23,6 @@ async def served():
         await conn.append("s", new_events(2))
         await conn.create_persistent("s", "g", FROM_START)
         yield node, conn, admin
-
-
-def fail(node, method, times, error=handler_failed):
-    """Let the next calls of a method fail. Return the list of all its calls."""
-    calls, handler = [], node._grpc._handlers[method]
-
-    async def answer(call):
-        calls.append(call)
-        if len(calls) <= times:
-            raise error()
-        await handler(call)
-
-    node._grpc._handlers[method] = answer
-    return calls
-
-
-async def first_number(events):
-    async with events:
-        return (await anext(events)).number
 
 
 async def number_of(read):

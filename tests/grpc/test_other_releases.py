@@ -7,7 +7,7 @@ import trio
 
 import trio_extreme as te
 from tests.admin.administering import admin_of
-from tests.grpc.test_failed_handlers import fail
+from tests.grpc.failing import fail
 from tests.support.grpc_nodes import KATE, open_over_grpc, types_in
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running

@@ -1,47 +1,15 @@
 """Appends to several streams, where the recordings `v2_…` end: faults, elections, groups and sizes."""
 
 import json
-from uuid import uuid4
 
 import pytest
 import trio
 
+from tests.grpc.appending import append, lengths, record, to_new_streams
 from tests.grpc.client import named, open_client, read_options
-from tests.grpc.test_groups import consume, create
+from tests.grpc.consuming import consume, create
 from trio_extreme.embedded import open_cluster
-from trio_extreme.grpc.messages import streams_v2
 from trio_extreme.wire.commands import Command
-
-Value = type(streams_v2.AppendRecord().properties["any"])
-
-
-def record(stream, **fields):
-    schema = {"format": "SCHEMA_FORMAT_JSON", "name": "tested"}
-    if "properties" in fields:
-        # Old releases of protobuf take no dictionaries as the values of a map.
-        fields["properties"] = {name: Value(**value) for name, value in fields["properties"].items()}
-    return {"record_id": str(uuid4()), "schema": schema, "data": b"{}", "stream": stream, **fields}
-
-
-def to_new_streams(*streams):
-    checks = [{"stream_state": {"stream": stream, "expected_state": -1}} for stream in dict.fromkeys(streams)]
-    return {"records": [record(stream) for stream in streams], "checks": checks}
-
-
-async def start_append(client, request):
-    call = client.call("StreamsService/AppendRecords")
-    await call.send(request, end=True)
-    return call
-
-
-async def append(client, request):
-    call = await start_append(client, request)
-    await call.ended.wait()
-    return call
-
-
-def lengths(node, *streams):
-    return [len(node.store.records(stream)) for stream in streams]
 
 
 async def test_a_lost_answer_is_a_fault_of_appends(node, client):

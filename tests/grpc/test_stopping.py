@@ -10,7 +10,7 @@ import trio
 
 import trio_extreme as te
 from tests.admin.administering import http2_only
-from tests.grpc.test_failed_handlers import READ, fail, first_number
+from tests.grpc.failing import READ, fail, first_number
 from tests.support.grpc_nodes import KATE
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.listening import Seen, listen, running

@@ -6,6 +6,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
+from tests.support.grpc_nodes import open_calls
 from tests.support.helpers import new_events
 from trio_extreme import (
     ANY,
@@ -39,11 +40,6 @@ async def node(version, autojump_clock):
     """A node that checks credentials."""
     async with open_node(port=None, version=version) as opened:
         yield opened
-
-
-async def open_calls(conn):
-    await wait_all_tasks_blocked()
-    return sum(len(each.calls) for each in conn._engine.current.session.channel._connections)
 
 
 async def numbers(reader):

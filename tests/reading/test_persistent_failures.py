@@ -7,11 +7,12 @@ import pytest
 import trio
 
 from tests.behaviours.consuming import assert_no_event, read_numbers, take
-from tests.support.helpers import new_events
-from trio_extreme import START, NakAction, PersistentSettings
+from tests.reading.jobs import BAD, JOBS, conn, remaining
+from trio_extreme import NakAction, PersistentSettings
 from trio_extreme.reading import auto_ack
 
-JOBS, BAD = 12, 3
+__all__ = ["conn"]
+
 HEALTHY = set(range(JOBS)) - {BAD}
 
 
@@ -20,14 +21,6 @@ HEALTHY = set(range(JOBS)) - {BAD}
 )
 def version(request):
     return request.param
-
-
-@pytest.fixture
-async def conn(conn, autojump_clock):
-    """A connection to a node that has the jobs and their group."""
-    await conn.append("jobs", new_events(JOBS))
-    await conn.create_persistent("jobs", "g", PersistentSettings(start_from=START))
-    return conn
 
 
 async def parked(conn):
@@ -240,16 +233,6 @@ async def test_short_lived_tasks_are_forgotten_but_not_one_that_still_works(conn
 
 
 # --- auto_ack
-
-
-async def remaining(conn):
-    """Return the numbers of the events that the next consumer gets."""
-    numbers = set()
-    with trio.move_on_after(5):
-        async with conn.subscribe_persistent("jobs", "g", in_flight=JOBS) as events:
-            async for event in events:
-                numbers.add(event.number)
-    return numbers
 
 
 async def slow_loop(events):

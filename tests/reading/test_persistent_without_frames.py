@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 import trio
 
-from tests.reading.test_persistent_failures import JOBS, conn, remaining
+from tests.reading.jobs import JOBS, conn, remaining
 from trio_extreme import NakAction
 from trio_extreme.reading import persistent_takers
 

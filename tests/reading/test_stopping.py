@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 import trio
 
-from tests.grpc.test_transport import open_calls
+from tests.support.grpc_nodes import open_calls
 from tests.support.helpers import new_events
 from tests.support.turns import pass_turns
 from trio_extreme import Filter, GroupListener, NewEvent, SubscriptionDropped

@@ -2,6 +2,8 @@
 
 from contextlib import asynccontextmanager
 
+from trio.testing import wait_all_tasks_blocked
+
 from trio_extreme import Credentials, open_connection
 from trio_extreme.embedded import User, open_node
 
@@ -20,3 +22,8 @@ async def open_over_grpc(version="26.1", **settings):
 async def types_in(conn, stream):
     """Return the types of a stream's events, joined."""
     return "".join([event.type async for event in conn.read_stream(stream, missing_ok=True)])
+
+
+async def open_calls(conn):
+    await wait_all_tasks_blocked()
+    return sum(len(each.calls) for each in conn._engine.current.session.channel._connections)

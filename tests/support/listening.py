@@ -71,3 +71,7 @@ def listen(conn, handle, stream="people", **options):
     """Return a listener, by default with checkpoints in memory."""
     options.setdefault("checkpoints", MemoryCheckpoints())
     return Listener(conn, unique(stream), handle, **options)
+
+
+def logged(caplog, level):
+    return [text for *origin, text in caplog.record_tuples if origin == ["trio_extreme.listeners", level]]

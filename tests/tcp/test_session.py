@@ -2,46 +2,23 @@
 
 import re
 from contextlib import asynccontextmanager
-from random import Random
 
 import pytest
 import trio
 
-from tests.engine.test_limiter import Sized, SizingCodec
 from tests.support.lost import settle
 from tests.support.peer import ANONYMOUS, Peer, encode
-from trio_extreme.engine import codec
-from trio_extreme.engine.limiter import RequestLimiter
-from trio_extreme.engine.pending import PendingRequest, State
-from trio_extreme.engine.session import SessionContext
+from tests.tcp.bare_session import BareSession
+from trio_extreme.engine.pending import State
 from trio_extreme.errors import ConnectionLost, ProtocolError
-from trio_extreme.model.notices import Counters
-from trio_extreme.operations.resending import Resend
 from trio_extreme.tcp.outbox import BATCH_SIZE, MAX_URGENT
-from trio_extreme.tcp.session import LAST_READ, TcpSession
+from trio_extreme.tcp.session import LAST_READ
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import NO_CORRELATION
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 ID = bytes(range(16))
-
-
-class BareSession(TcpSession):
-    """A session without an engine. Its requests are never retried."""
-
-    def __init__(self, stream, settings=ANONYMOUS):
-        self.counters = Counters()
-        self.limiter = RequestLimiter()
-        super().__init__(SessionContext(settings, SizingCodec(), self.counters, Random(), 1), stream)
-
-    def start(self, size=23):
-        operation = Sized(size)
-        operation.resend = Resend.NEVER
-        request = PendingRequest(operation, codec.ANONYMOUS, 30, self.limiter, SizingCodec())
-        request.wait()
-        self.submit(request)
-        return request
 
 
 @asynccontextmanager

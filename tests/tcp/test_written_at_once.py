@@ -7,7 +7,7 @@ import trio
 
 from tests.support.lost import settle
 from tests.support.systems import WINDOWS
-from tests.tcp.test_session import BareSession
+from tests.tcp.bare_session import BareSession
 from trio_extreme.errors import ConnectionLost
 from trio_extreme.wire.framing import FrameBuffer
 

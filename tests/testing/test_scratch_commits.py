@@ -5,7 +5,7 @@ from contextlib import nullcontext, suppress
 import psycopg
 import pytest
 
-from tests.checkpoints.test_postgres_pools import REFUSAL, sessions
+from tests.checkpoints.pools import REFUSAL, sessions
 from tests.faces.using import in_face
 from tests.support.postgres import dsn, pgbouncer, postgres, query
 from tests.testing.test_scratch_db import CATALOG, COPIES, SETUP, clerk, face, scratch

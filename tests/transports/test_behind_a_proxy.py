@@ -10,7 +10,7 @@ from trio.testing import wait_all_tasks_blocked
 import trio_extreme as te
 from tests.client.grpc_server import Answer, GrpcServer, answer_with
 from tests.support.helpers import assert_nothing_left, new_events
-from tests.transports.test_proxied import following
+from tests.transports.following import following
 from trio_extreme.embedded import open_cluster, open_node
 from trio_extreme.grpc.calls import Status
 from trio_extreme.messages import Command

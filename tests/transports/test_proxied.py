@@ -10,6 +10,7 @@ import trio_extreme as te
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.peer import Call
 from tests.support.proxy import open_proxy
+from tests.transports.following import following
 from trio_extreme.grpc import client_connection, consuming
 from trio_extreme.grpc.subscribing import MIN_STAY
 
@@ -31,23 +32,6 @@ async def behind_proxy(node, **limits):
         yield proxy, conn
         assert conn.statistics().reconnects == 0
         assert_nothing_left(conn)
-
-
-@asynccontextmanager
-async def following(subscription):
-    """Yield a list that receives the numbers of the events, and the names of the notices."""
-    seen = []
-
-    async def follow(items):
-        async for item in items.with_notices():
-            if not isinstance(item, te.StreamMissing):
-                seen.append(item.number if isinstance(item, te.Event) else type(item).__name__)  # noqa: PERF401
-
-    async with subscription as items, trio.open_nursery() as nursery:
-        nursery.start_soon(follow, items)
-        yield seen
-        await trio.sleep(2)
-        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("at_once", [False, True])

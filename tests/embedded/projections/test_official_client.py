@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from tests.embedded.projections.test_own import handling
+from tests.embedded.projections.queries import handling
 from trio_extreme.testing.threaded import serve_event_store
 
 official = pytest.importorskip("kurrentdbclient", reason="it needs a newer protobuf than `nox -s lowest` installs")

@@ -7,6 +7,7 @@ import pytest
 import trio
 
 from tests.admin.administering import admin_of
+from tests.embedded.projections.queries import handling
 from tests.grpc.client import open_client
 from trio_extreme import (
     ANY,
@@ -23,10 +24,6 @@ from trio_extreme.embedded.projections.own import engine
 
 def event(type="placed", **data):
     return NewEvent.json(type, data)
-
-
-def handling(code, source="fromStream('a')", init="{n: 0, seen: []}"):
-    return f"{source}.when({{$init: () => ({init}), $any: (s, e) => {{ {code}; }}}})"
 
 
 SEEN = "s.seen.push(e.sequenceNumber + '@' + e.streamId)"

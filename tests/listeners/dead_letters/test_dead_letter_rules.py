@@ -10,18 +10,8 @@ import pytest
 import trio
 
 from tests.listeners.dead_letters.bank import TABLE, entries_of
-from tests.listeners.dead_letters.test_retrying_dead_letters import (
-    A,
-    B,
-    bad_deploy,
-    bank,
-    bank_on,
-    logged,
-    slowly,
-    turns,
-    version,
-)
-from tests.support.listening import run_for, running
+from tests.listeners.dead_letters.retrying import A, B, bad_deploy, bank, bank_on, slowly, turns, version
+from tests.support.listening import logged, run_for, running
 from trio_extreme import ALL, STOP, CheckpointError, run_listeners
 from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable, Row, Summary
 from trio_extreme.listeners.dead_letters import monitor, queues

@@ -10,7 +10,7 @@ import trio
 
 from tests.checkpoints.drivers import DRIVERS, Alchemy, Django, inserting, replicas
 from tests.checkpoints.models import SqliteModel, blocks_of, until
-from tests.checkpoints.test_drivers import settings
+from tests.checkpoints.shop import settings
 from tests.faces.using import AIO, BLOCKING, write
 from tests.listeners.dead_letters.bank import SETUP, TABLE, Bank, counts_while_draining, entries_of
 from tests.listeners.partitions.partitioned import rows, until_shared

@@ -9,7 +9,7 @@ import trio
 from tests.checkpoints.models import SqliteModel
 from tests.listeners.dead_letters.bank import ACCOUNTS, SETUP
 from tests.listeners.dead_letters.retry_workloads import SETUP as APPLIED, Play, Workload, violations
-from tests.listeners.dead_letters.test_retrying_dead_letters import A, B, bad_deploy, bank_on, slowly, turns
+from tests.listeners.dead_letters.retrying import A, B, bad_deploy, bank_on, slowly, turns
 from tests.support.database_clock import jumping_between_statements
 from tests.support.listening import run_for, running
 from trio_extreme import (

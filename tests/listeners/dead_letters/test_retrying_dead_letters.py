@@ -1,16 +1,15 @@
 """Retries of dead letters keep the order of the log, lose nothing, and do not hold up the service."""
 
 import logging
-from functools import partial
 from itertools import pairwise
 from unittest.mock import AsyncMock
 
 import pytest
 import trio
 
-from tests.checkpoints.models import SqliteModel
-from tests.listeners.dead_letters.bank import SETUP, TABLE, Bank, entries_of
-from tests.support.listening import Seen, listen, run_for, running
+from tests.listeners.dead_letters.bank import TABLE, entries_of
+from tests.listeners.dead_letters.retrying import A, B, C, bad_deploy, bank, bank_on, fail, slowly, turns, version
+from tests.support.listening import Seen, listen, logged, run_for, running
 from trio_extreme import (
     ALL,
     ANY,
@@ -34,56 +33,10 @@ from trio_extreme import (
     run_listeners,
 )
 from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable
-from trio_extreme.checkpoints.threads import run_inline
 from trio_extreme.embedded import User, open_cluster, open_node
 from trio_extreme.listeners.dead_letters import monitor
 
-A, B, C = "account-a", "account-b", "account-c"
-
-
-@pytest.fixture(params=["4.1.1", "26.1"])
-def version(request):
-    return request.param
-
-
-def bank_on(conn, path):
-    return Bank(conn, partial(SqliteCheckpoints, path, setup=SETUP, run_sync=run_inline), SqliteModel(path).query)
-
-
-@pytest.fixture
-def bank(conn, path):
-    return bank_on(conn, path)
-
-
-async def fail(event, db):
-    raise NameError
-
-
-async def bad_deploy(bank, **options):
-    """Let every event that has been written become a dead letter."""
-    async with running(listener := bank.listener(fail, **options)):
-        stream = options.get("stream", ALL)
-        await listener.reached(await (bank.conn.head() if stream == ALL else bank.conn.last_number(stream)))
-    return listener
-
-
-def slowly(bank, seconds, *, only=None):
-    """Return a handler that takes time, for all events or for those of some streams."""
-
-    async def handle(event, db):
-        if only is None or event.stream in only:
-            await trio.sleep(seconds)
-        await bank.book(event, db)
-
-    return handle
-
-
-def turns(bank):
-    return [f"{stream[8:]}{number}" for stream, number in bank.query("SELECT stream, number FROM booked ORDER BY turn")]
-
-
-def logged(caplog, level):
-    return [text for *origin, text in caplog.record_tuples if origin == ["trio_extreme.listeners", level]]
+__all__ = ["bank", "version"]
 
 
 # --- order

@@ -2,6 +2,9 @@
 
 from collections import defaultdict
 
+import pytest
+import trio
+
 from tests.checkpoints.models import until
 from tests.support.postgres import query
 from trio_extreme import ALL, Filter, Listener, ListenerState, NewEvent, PostgresCheckpoints
@@ -67,3 +70,22 @@ class Shop:
         """Wait for all events, and check that each was handled once and in order."""
         await listener.reached(await self.conn.head())
         assert handled(self.dsn) == self.written
+
+
+@pytest.fixture
+def shop(conn, dsn, monkeypatch):
+    monkeypatch.setattr("trio_extreme.listeners.partitions.replica._INTERVAL", 0.05)
+    return Shop(conn, dsn)
+
+
+class Stuck:
+    """A handler that hangs at the first event of order-0, until it is released."""
+
+    def __init__(self):
+        self.has_begun, self.released = trio.Event(), trio.Event()
+
+    async def __call__(self, event, db):
+        await record(event, db)
+        if (event.stream, event.number) == ("order-0", 0):
+            self.has_begun.set()
+            await self.released.wait()

@@ -5,7 +5,7 @@ import threading
 import pytest
 
 from tests.checkpoints.drivers import DRIVERS, Alchemy, each_driver, inserting, replicas
-from tests.checkpoints.test_drivers import settings
+from tests.checkpoints.shop import settings
 from tests.faces.using import BLOCKING, until, write
 from tests.listeners.partitions.partitioned import owned
 from tests.support.postgres import query

@@ -4,8 +4,7 @@ import pytest
 import trio
 
 from tests.checkpoints.models import until
-from tests.listeners.partitions.partitioned import handled, rows, until_shared
-from tests.listeners.partitions.test_partitions import Stuck, shop
+from tests.listeners.partitions.partitioned import Stuck, handled, rows, shop, until_shared
 from tests.sessions.steps import GRPC, TCP
 from tests.support.helpers import new_events
 from tests.support.listening import listen, running

@@ -10,7 +10,17 @@ from opentelemetry.sdk.metrics import MeterProvider
 from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 
 from tests.checkpoints.models import until
-from tests.listeners.partitions.partitioned import SETUP, Shop, clear, handled, owned, record, rows, until_shared
+from tests.listeners.partitions.partitioned import (
+    SETUP,
+    Stuck,
+    clear,
+    handled,
+    owned,
+    record,
+    rows,
+    shop,
+    until_shared,
+)
 from tests.sessions.steps import GRPC, TCP
 from tests.support.helpers import new_events
 from tests.support.listening import listen, running
@@ -32,6 +42,8 @@ from trio_extreme.listeners.partitions import feeds, replica
 from trio_extreme.listeners.partitions.layouts import hash_of
 from trio_extreme.telemetry import observe
 
+__all__ = ["shop"]
+
 pytestmark = pytest.mark.postgres
 long = pytest.mark.long
 
@@ -49,25 +61,6 @@ def version():
 async def node(version):
     async with open_node(port=None, version=version) as opened:
         yield opened
-
-
-@pytest.fixture
-def shop(conn, dsn, monkeypatch):
-    monkeypatch.setattr("trio_extreme.listeners.partitions.replica._INTERVAL", 0.05)
-    return Shop(conn, dsn)
-
-
-class Stuck:
-    """A handler that hangs at the first event of order-0, until it is released."""
-
-    def __init__(self):
-        self.has_begun, self.released = trio.Event(), trio.Event()
-
-    async def __call__(self, event, db):
-        await record(event, db)
-        if (event.stream, event.number) == ("order-0", 0):
-            self.has_begun.set()
-            await self.released.wait()
 
 
 async def until_others_are_handled(shop):

@@ -9,9 +9,9 @@ import pytest
 import trio
 
 from tests.checkpoints.drivers import MYSQL_DRIVERS, Alchemy, Django, each_driver, inserting, replicas
+from tests.checkpoints.hooks import publishing
 from tests.checkpoints.models import ROWS, SETUP, PostgresModel, SqliteModel, until
-from tests.checkpoints.test_commits import publishing
-from tests.checkpoints.test_drivers import settings
+from tests.checkpoints.shop import settings
 from tests.faces.using import AIO, BLOCKING, write
 from tests.listeners.dead_letters.bank import TABLE
 from tests.listeners.partitions.partitioned import Shop, handled, record, rows, until_shared
