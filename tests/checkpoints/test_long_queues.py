@@ -354,6 +354,9 @@ CHANGES = {
     "no Transformer": lambda monkeypatch: monkeypatch.setattr(psycopg, "adapt", None),
     "no types": lambda monkeypatch: monkeypatch.setattr(psycopg, "adapt", SimpleNamespace(Transformer=WithoutTypes)),
     "no error_from_result": lambda monkeypatch: monkeypatch.delattr(psycopg.errors, "error_from_result"),
+    "a commit inside a block": lambda monkeypatch: monkeypatch.setattr(
+        psycopg.Connection, "commit", lambda connection: connection.execute("COMMIT")
+    ),
     "no DEALLOCATE ALL": keep_prepared_statements,
     "a late DEALLOCATE ALL": skip_empty_executemany,
     "a pipeline that cannot be ended": break_pipeline,

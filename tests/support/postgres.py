@@ -63,6 +63,20 @@ class Postgres:
     def dsn(self) -> str:
         return f"postgresql://tester:{PASSWORD}@127.0.0.1:{self.port}/postgres"
 
+    def read_log(self):
+        return (self._folder / "log").read_text("utf-8")
+
+    def offer_tls(self, pem):
+        """Restart with a private key and its certificate. Clients can still connect without TLS."""
+        for path in (self._folder / "data" / "server.key", self._folder / "data" / "server.crt"):
+            path.write_bytes(pem)
+            path.chmod(0o600)
+            if AS_USER:
+                os.chown(path, AS_USER["user"], AS_USER["group"])
+        query(self.dsn, "ALTER SYSTEM SET ssl = on")
+        self.stop()
+        self.start()
+
     def clear(self) -> None:
         """End all sessions and drop all tables. A new database would be hundreds of files to write and remove."""
         others = "FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
