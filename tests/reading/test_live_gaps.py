@@ -71,7 +71,14 @@ async def test_a_large_append_to_a_stream_with_max_count(conn, stored, caplog):
 @pytest.mark.parametrize("is_deleted_first", [False, True])
 @pytest.mark.parametrize(
     ("skipped", "expected"),
-    [(range(0), [1, 2, 3, 4, 5]), (range(2), [GAP, 3, 4, 5]), (range(1, 4, 2), [1, GAP, 3, GAP, 5])],
+    [
+        (range(0), [1, 2, 3, 4, 5]),
+        (range(2), [GAP, 3, 4, 5]),
+        (range(1, 4, 2), [1, GAP, 3, GAP, 5]),
+        # Exactly one event is missing: before the events that arrive together, or among them.
+        (range(1), [GAP, 2, 3, 4, 5]),
+        (range(2, 3), [1, 2, GAP, 4, 5]),
+    ],
 )
 async def test_an_append_that_recreates_the_stream(node, conn, is_deleted_first, skipped, expected):
     node.faults.delay_recreation(skipped=skipped)
