@@ -164,7 +164,7 @@ class Turn:
                         f"{self.streams} would each wait for the next; use load in the function, or let a listener "
                         "send the second command"
                     )
-                # Each connection of a face has its own thread, so another cycle may exist for a moment.
+                # Each `aio` or `blocking` connection has its own thread, so another cycle may exist for a moment.
                 if turn not in seen:
                     seen.add(turn)
                     paths.append([*path, turn])

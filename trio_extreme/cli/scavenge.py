@@ -72,13 +72,15 @@ async def scavenge(target: Target) -> None:
         with waiting_for(f"the gossip of {target.address}"):
             members = await _find_members(target.settings)
     head = await _find_head(target, members)
-    has_points = await (_visit_all(target, members, head) if members else _visit(target, None, is_alone=True))
+    has_points = await (
+        _scavenge_cluster(target, members, head) if members else _scavenge_node(target, None, is_alone=True)
+    )
     notice("deleted, truncated and expired events are gone, except:", _LAST_EVENTS, _TRANSACTIONS)
     if not has_points:
         notice(_NEWEST_PART, *([_NOT_RECEIVED] if members and head is None else []))
 
 
-async def _visit_all(cluster: Target, members: list[Member], head: Position | None) -> bool:
+async def _scavenge_cluster(cluster: Target, members: list[Member], head: Position | None) -> bool:
     """Scavenge each node, and return whether all have scavenge points."""
     with_points = 0
     hints = {}
@@ -87,7 +89,7 @@ async def _visit_all(cluster: Target, members: list[Member], head: Position | No
         name = _name(member, cluster.settings)
         try:
             node = replace(cluster, settings=_settings_of(member, cluster.settings))
-            with_points += await _visit(node, head, is_alone=len(members) == 1)
+            with_points += await _scavenge_node(node, head, is_alone=len(members) == 1)
         except (CommandFailed, TrioExtremeError) as error:
             code, sentence, hint = explain(error, None)
             if code == NOT_ALLOWED or isinstance(error, ReadOnly):
@@ -100,7 +102,7 @@ async def _visit_all(cluster: Target, members: list[Member], head: Position | No
     return with_points == len(members)  # noqa: ASYNC910 - there is at least one node
 
 
-async def _visit(node: Target, head: Position | None, *, is_alone: bool) -> bool:
+async def _scavenge_node(node: Target, head: Position | None, *, is_alone: bool) -> bool:
     """Scavenge a node once its log has reached `head`, and return whether it has scavenge points."""
     settings = node.settings
     attempts = _ATTEMPTS if settings.max_attempts is None else settings.max_attempts
@@ -122,7 +124,7 @@ async def _find_head(cluster: Target, members: list[Member]) -> Position | None:
     """Return the end of the leader's log. None for a single node, without a leader, and for operators."""
     await trio.lowlevel.checkpoint()
     for leader in (one for one in members if one.is_master):
-        # If the leader cannot be reached, its own visit reports that.
+        # If the leader cannot be reached, its own scavenge reports that.
         with suppress(CommandFailed, TrioExtremeError):
             async with connect(replace(cluster, settings=_settings_of(leader, cluster.settings))) as conn:
                 return await conn.head()

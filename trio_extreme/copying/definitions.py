@@ -148,7 +148,7 @@ def compare_definitions(pair: Pair, originals: Definitions, copies: Definitions)
         subject = f"projection {name!r}"
         if name in STANDARD and (ours is None or not (ours.is_enabled or (theirs and theirs.is_enabled))):
             continue
-        if reason := _find_excuse(ours, theirs, copies, has_emitted=has_emitted):
+        if reason := _why_may_differ(ours, theirs, copies, has_emitted=has_emitted):
             found.append(Mismatch(name, ours, theirs, f"{subject} is not compared: {reason}", is_difference=False))
         elif ours is None or theirs is None:
             found.append(Mismatch(name, ours, theirs, describe_absence(subject, ours)))
@@ -160,7 +160,9 @@ def compare_definitions(pair: Pair, originals: Definitions, copies: Definitions)
     return found
 
 
-def _find_excuse(ours: Definition | None, theirs: Definition | None, copies: Definitions, *, has_emitted: bool) -> str:
+def _why_may_differ(
+    ours: Definition | None, theirs: Definition | None, copies: Definitions, *, has_emitted: bool
+) -> str:
     """Return why a projection need not be the same on the target, or nothing."""
     if not all(one.is_usual for one in (ours, theirs) if one is not None):
         return "it is not a stored, continuous JavaScript projection"

@@ -127,13 +127,13 @@ class OutputComparison:
             states.append({} if state is None else state)
         if states[0] == states[1]:
             return
-        excuse = self._excuse_values([projection], *states) or await self._excuse([projection])
-        if excuse:
-            self._notice(f"the state of {projection} is not fully compared: {excuse}")
+        reason = self._why_values_may_differ([projection], *states) or await self._why_results_may_differ([projection])
+        if reason:
+            self._notice(f"the state of {projection} is not fully compared: {reason}")
         else:
             self.found[DEFINITIONS + projection.name] = f"{projection} has another state on the target"
 
-    def _excuse_values(self, projections: Sequence[Projection], ours: object, theirs: object) -> str:
+    def _why_values_may_differ(self, projections: Sequence[Projection], ours: object, theirs: object) -> str:
         """Return why two values may differ whatever the input was, or nothing."""
         if any(one.uses_chance for one in projections):
             return "the query uses random numbers"
@@ -143,18 +143,18 @@ class OutputComparison:
             return "times differ at each run"
         return ""
 
-    async def _excuse(self, projections: Sequence[Projection]) -> str:
+    async def _why_results_may_differ(self, projections: Sequence[Projection]) -> str:
         """Return why these projections may have come to other results after an intact move, or nothing."""
         if any(one.name in self._varying for one in projections):
-            excuse = "the query gives different results on each run"
+            reason = "the query gives different results on each run"
         elif not self._pair.is_ordered:
-            excuse = "the copy did not keep the order of the input"
+            reason = "the copy did not keep the order of the input"
         else:
             return ""
         async with self._searching:
             if self._lost_input is None:
                 self._lost_input = {one.name for one in await find_lost_input(self._source, self._ours)}
-        return "" if any(one.name in self._lost_input for one in projections) else excuse
+        return "" if any(one.name in self._lost_input for one in projections) else reason
 
     # --- streams
 
@@ -176,8 +176,8 @@ class OutputComparison:
         if not self._is_at_rest:
             self._leave_out(stream, "the projection that emits them is not compared")
         elif text := await self._compare_events(stream, emitters):
-            if excuse := await self._excuse(emitters):
-                self._leave_out(stream, excuse)
+            if reason := await self._why_results_may_differ(emitters):
+                self._leave_out(stream, reason)
             else:
                 self.found[stream] = text
 
@@ -274,6 +274,6 @@ class OutputComparison:
             return False
         if event.data == copy.data or (ours := parse(event.data)) == (theirs := parse(copy.data)):
             return True
-        if excuse := self._excuse_values(emitters, ours, theirs):
-            self._leave_out(stream, excuse)
-        return bool(excuse)
+        if reason := self._why_values_may_differ(emitters, ours, theirs):
+            self._leave_out(stream, reason)
+        return bool(reason)

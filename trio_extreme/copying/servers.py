@@ -166,7 +166,7 @@ class Server(Source):
 
     def __init__(self, conn: Connection, *, require_master: bool = False) -> None:
         self.conn = conn
-        self._master = require_master
+        self._on_leader = require_master
         # Until this time, an event that `follow` has handed out may belong to a stream that still reads as missing.
         self._unsettled_until = -inf
 
@@ -199,7 +199,7 @@ class Server(Source):
             count=count,
             backwards=backwards,
             resolve_links=False,
-            require_master=self._master,
+            require_master=self._on_leader,
         )
         try:
             return await self._settled(stream, read) or ()  # pyright: ignore[reportArgumentType]
@@ -207,7 +207,7 @@ class Server(Source):
             # Links can name streams and numbers that cannot be read, and `$all` has metadata but no events.
             return ()
         except ServerError as error:
-            unreadable = await open_unreadable(self.conn, stream, error, require_master=self._master)
+            unreadable = await open_unreadable(self.conn, stream, error, require_master=self._on_leader)
         return await unreadable.read(start, count, backwards=backwards)
 
     async def read_log(self, beyond: Position | None, *, backwards: bool = False) -> Sequence[LogEvent]:
@@ -216,7 +216,7 @@ class Server(Source):
             events: list[LogEvent] = []
             size = 0
             async with self.conn.read_all(
-                start=start, backwards=backwards, count=LOG_PAGE, page_size=LOG_PAGE, require_master=self._master
+                start=start, backwards=backwards, count=LOG_PAGE, page_size=LOG_PAGE, require_master=self._on_leader
             ) as reader:
                 async for page in reader.pages():
                     # A forward read includes the event at its start.
@@ -229,31 +229,31 @@ class Server(Source):
         return await retry(read)
 
     async def event_at(self, position: Position | None) -> LogEvent | None:
-        found = await read_events(self.conn.read_all, start=position, count=1, require_master=self._master)
+        found = await read_events(self.conn.read_all, start=position, count=1, require_master=self._on_leader)
         return found[0] if found and position in (None, found[0].position) else None
 
     async def last_in_log(self) -> LogEvent | None:
-        found = await read_events(self.conn.read_all, backwards=True, count=1, require_master=self._master)
+        found = await read_events(self.conn.read_all, backwards=True, count=1, require_master=self._on_leader)
         return found[0] if found else None
 
     async def last_event(self, stream: str) -> Event | None:
-        read = partial(retry, self.conn.read_event, stream, END, resolve_links=False, require_master=self._master)
+        read = partial(retry, self.conn.read_event, stream, END, resolve_links=False, require_master=self._on_leader)
         try:
             return await self._settled(stream, read)  # pyright: ignore[reportArgumentType]
         except EventNotFound:
             return None
         except ServerError as error:
-            unreadable = await open_unreadable(self.conn, stream, error, require_master=self._master)
+            unreadable = await open_unreadable(self.conn, stream, error, require_master=self._on_leader)
         return next(iter(await unreadable.read(None, 1, backwards=True)), None)
 
     async def last_number(self, stream: str) -> int | None:
-        read = partial(retry, self.conn.last_number, stream, require_master=self._master)
+        read = partial(retry, self.conn.last_number, stream, require_master=self._on_leader)
         try:
             return await self._settled(stream, read)  # pyright: ignore[reportArgumentType]
         except (StreamDeleted, InvalidArgument):
             return None
         except ServerError as error:
-            unreadable = await open_unreadable(self.conn, stream, error, require_master=self._master)
+            unreadable = await open_unreadable(self.conn, stream, error, require_master=self._on_leader)
         return await unreadable.last_number()
 
     async def _settled(self, stream: str, read: Callable[[], Awaitable[Result]]) -> Result | None:

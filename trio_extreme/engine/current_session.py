@@ -43,7 +43,7 @@ class CurrentSession:
         self._nursery: trio.Nursery | None = None
         #: True from a redirect to another node until the next session begins.
         self.is_left = False
-        #: True if the node passes writes on, because the master that it names cannot be reached.
+        #: True if the node passes writes on, because the leader that it names cannot be reached.
         self.forwards = False
         #: The number of sessions so far.
         self.sessions = 0
@@ -142,14 +142,14 @@ class CurrentSession:
         self.is_left = True
 
     def follow_master(self, refusal: NotMaster, operation: Operation[Any], number: int | None = None) -> bool:
-        """Find a way to the master after this refusal of a request; return whether to send the request again.
+        """Find a way to the leader after this refusal of a request; return whether to send the request again.
 
         Nothing is left if the refusal came in an earlier session, by its `number`. Requests that are under way still
         get their answers for `LAST_ANSWERS` seconds. The others are sent again as after a lost connection.
         """
         nodes = self._nodes
         session = self.session
-        # With a single address, a caller who insists on the master wants to know whether this node is it.
+        # With a single address, a caller who insists on the leader wants to know whether this node is it.
         if not nodes.follows or not (nodes.is_cluster or operation.require_master is None):
             return False
         if session is None or number not in (None, session.number):

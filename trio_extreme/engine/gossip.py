@@ -40,7 +40,7 @@ NEVER = {
     *("Manager", "ShuttingDown", "Shutdown", "Initializing", "Unknown", "DiscoverLeader", "ResigningLeader"),
     *("ReadOnlyLeaderless", "PreReadOnlyReplica"),
 }
-"""States of nodes that accept no requests, or do not know the master."""
+"""States of nodes that accept no requests, or do not know the leader."""
 
 LEADERLESS = {"Unknown", "PreReplica", "DiscoverLeader", "ReadOnlyLeaderless", "PreReadOnlyReplica"}
 """States in which a node gets no new events. It stays in one of them while it is cut off from its cluster."""
@@ -60,7 +60,7 @@ class Member(NamedTuple):
 
     @property
     def is_master(self) -> bool:
-        """True if the node is the master and alive. Gossip keeps the last state of dead nodes."""
+        """True if the node is the leader and alive. Gossip keeps the last state of dead nodes."""
         return self.is_alive and self.state in ("Master", "Leader")
 
     def endpoint(self, *, tls: bool) -> Endpoint | None:
@@ -78,7 +78,7 @@ def choose(
 ) -> Member | None:
     """Return the best usable node that has a suitable port, or None. Ties are broken at random.
 
-    Nodes in `avoid` come last, except in the mode "write": nothing can replace the master.
+    Nodes in `avoid` come last, except in the mode "write": nothing can replace the leader.
     """
 
     def rank(member: Member) -> tuple[bool, int]:

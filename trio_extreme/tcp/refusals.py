@@ -36,9 +36,9 @@ def raise_refusal(asked: int, command: int, payload: bytes) -> NoReturn:
 
 def _raise_not_handled(answer: schema.NotHandled) -> NoReturn:
     if answer.reason == _Reason.NotMaster:
-        master = parse(schema.NotHandled.MasterInfo, answer.additional_info)
-        plain = read_endpoint(master.external_tcp_address, master.external_tcp_port)
-        secure = read_endpoint(master.external_secure_tcp_address, master.external_secure_tcp_port)
+        leader = parse(schema.NotHandled.MasterInfo, answer.additional_info)
+        plain = read_endpoint(leader.external_tcp_address, leader.external_tcp_port)
+        secure = read_endpoint(leader.external_secure_tcp_address, leader.external_secure_tcp_port)
         raise not_master(plain, secure)
     if answer.reason == _Reason.IsReadOnly:
         raise NotMaster("this node is a read-only replica; connect to another to write", None)

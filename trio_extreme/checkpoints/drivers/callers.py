@@ -1,4 +1,9 @@
-"""Gives a store access to the program that calls through `aio` or `blocking`."""
+"""Gives a store access to the program that calls through `aio` or `blocking`.
+
+The library runs in Trio's background thread, but the user's code must run in the task or thread that made the call. A
+*visit* is one switch to that task or thread: a function of the library runs there, while a Trio task waits for it. The
+switch is expensive, so one visit usually calls the handlers of many events.
+"""
 
 from __future__ import annotations
 
@@ -14,9 +19,9 @@ if TYPE_CHECKING:
 
 
 class Caller(Protocol):
-    """A call through a face."""
+    """A call through the asyncio or blocking API."""
 
-    #: The public module of the face.
+    #: The public module of that API.
     module: ClassVar[str]
 
     @property
@@ -37,7 +42,7 @@ class Caller(Protocol):
 
 
 current_caller: ContextVar[Any] = ContextVar("current_call")
-"""The `Caller` that a Trio task works for. The faces set it."""
+"""The `Caller` that a Trio task works for. The asyncio and blocking APIs set it."""
 
 
 def find_caller() -> Caller | None:

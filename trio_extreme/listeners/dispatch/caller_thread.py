@@ -17,7 +17,7 @@ _COUNT_INTERVAL = 0.02
 
 
 class Visit:
-    """Handles events until one fails or returns STOP, or the stop signal is set."""
+    """Handles events in the caller's thread, until one fails or returns STOP, or the stop signal is set."""
 
     def __init__(self, handler: GuardedHandler, progress: Progress, events: list[Event]) -> None:
         #: The number of events that are handled. The caller's thread writes it.
