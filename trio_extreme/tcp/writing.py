@@ -84,7 +84,7 @@ def encode_start(start: StartTransaction) -> tuple[int, bytes]:
 def read_start(start: StartTransaction, payload: bytes) -> int:
     done = parse(schema.TransactionStartCompleted, payload)
     if done.result in _TIMEOUTS:
-        msg = f"the servers did not agree in time on a transaction on stream {start.origin.stream!r}"
+        msg = f"the server timed out while it started a transaction on stream {start.origin.stream!r}"
         raise RetryLater(OperationTimedOut(msg), executed=False)
     if done.result != _SUCCESS:
         _raise_refusal(done.result, *start.origin)
