@@ -1,4 +1,4 @@
-"""A copy that commit 4c35b40 left half done is finished.
+"""A copy that release 0.1.0.post1 left half done is finished.
 
 That copy had stored a checkpoint and placed its groups. In its next part it had written stream `cut`, recorded the gap
 of `announced`, and not yet looked at `untouched`. All three have lost their beginning on the source.

@@ -1,6 +1,6 @@
 """The public interface as a flat table. compare.py says what a later one may not take away.
 
-`python -m tests.interface.record COMMIT` replaces the record in released/, and adds the commit to the list there.
+`python -m tests.interface.record VERSION` replaces the record in released/.
 Do that when a version is released, and never change a record to silence a failure.
 
 A key is something that a program can name, and its value says how the program uses it:
@@ -274,13 +274,11 @@ def facts_of(given):
         yield f"(from {variable})"
 
 
-def record_release(commit):
+def record_release(release):
     text = json.dumps(interface(), indent=0, sort_keys=True)
     for previous in list(RELEASED.glob("*.json")):
         previous.unlink()
-    (RELEASED / f"{commit}.json").write_text(f"{text}\n")
-    with (RELEASED / "commits.txt").open("a") as commits:
-        commits.write(f"{commit}\n")
+    (RELEASED / f"{release}.json").write_text(f"{text}\n")
 
 
 if __name__ == "__main__":

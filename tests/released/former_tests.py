@@ -2,9 +2,9 @@
 
 public.py selects them, and the long ones are not run. A test may fail only if it expects a wrong result that has been
 corrected. Any other failure is a break: change the library. Arguments go to pytest. To run the tests of an earlier
-release, pass its commit as the first argument.
+release, pass its version as the first argument.
 
-differences/COMMIT.toml has three kinds of entries:
+differences/VERSION.toml has three kinds of entries:
 
 - A `correction` lists `tests` that must fail, and quotes the words of the `changelog` that name the reason. A test
   without parameters stands for all of its cases.
@@ -21,18 +21,21 @@ import tomllib
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.released.programs import COMMITS, FILES, ROOT, extract
+from tests.released.programs import COMMITS, FILES, RELEASES, ROOT, extract
 from tests.released.public import public_tests
 
 DIFFERENCES = Path(__file__).with_name("differences")
 
 
-def record_of(commit):
+def record_of(release):
     """Return the record of a release's interface. Only git has those before the newest."""
-    path = f"tests/interface/released/{commit}.json"
+    path = f"tests/interface/released/{release}.json"
     if (ROOT / path).exists():
         return json.loads((ROOT / path).read_text())
-    removal = git("log", "--max-count=1", "--format=%H", "--diff-filter=D", "--no-renames", "--", path).strip()
+    # The records up to 0.9.0 were named after their commits.
+    paths = [path, f"tests/interface/released/{COMMITS[release]}.json"]
+    options = ["--max-count=1", "--format=%H", "--name-only", "--diff-filter=D", "--no-renames"]
+    removal, path = git("log", *options, "--", *paths).split()
     return json.loads(git("show", f"{removal}^:{path}"))
 
 
@@ -43,8 +46,8 @@ def git(*arguments):
     return done.stdout
 
 
-def differences(commit):
-    path = DIFFERENCES / f"{commit}.toml"
+def differences(release):
+    path = DIFFERENCES / f"{release}.toml"
     listed = tomllib.loads(path.read_text("utf-8")) if path.exists() else {}
     return {"correction": [], "adaptation": [], "wording": []} | listed
 
@@ -66,17 +69,20 @@ def run(folder, selected, corrected, arguments):
 
 
 def main(arguments):
-    commit = arguments.pop(0) if arguments and arguments[0] in COMMITS else COMMITS[-1]
-    record = record_of(commit)
-    listed = differences(commit)
+    release = arguments.pop(0) if arguments and arguments[0] in RELEASES else RELEASES[-1]
+    record = record_of(release)
+    listed = differences(release)
     corrected = {test: entry["changelog"] for entry in listed["correction"] for test in entry["tests"]}
-    with TemporaryDirectory(prefix=f"{commit}-") as name:
+    changelog = " ".join((ROOT / "CHANGELOG.md").read_text("utf-8").split())
+    if unnamed := sorted({words for words in corrected.values() if words not in changelog}):
+        sys.exit(f"differences/{release}.toml quotes corrections that CHANGELOG.md does not name: {unnamed}")
+    with TemporaryDirectory(prefix=f"{release}-") as name:
         folder = Path(name)
-        extract(commit, FILES, folder)
+        extract(release, FILES, folder)
         # The tests of the proxies look for Traefik there.
         (folder / "build").symlink_to(ROOT / "build")
         selected = public_tests(folder, record)
-        print(f"{len(selected)} test functions of {commit} use only the public interface.", flush=True)
+        print(f"{len(selected)} test functions of {release} use only the public interface.", flush=True)
         for entry in listed["adaptation"] + listed["wording"]:
             adapt(folder / entry["file"], entry["old"], entry["new"])
         return run(folder, selected, corrected, arguments)

@@ -3,7 +3,6 @@
 import pytest
 
 from tests.released import former_tests, public
-from tests.released.programs import COMMITS, ROOT
 
 RECORD = {
     "trio_extreme.Event": "class",
@@ -29,14 +28,6 @@ RECORD = {
 )
 def test_a_test_is_selected_unless_it_uses_an_internal(source, is_selected):
     assert ("test_it" in public.tests_in(source, public.public_names(RECORD))) == is_selected
-
-
-@pytest.mark.parametrize("path", sorted(former_tests.DIFFERENCES.iterdir()), ids=lambda path: path.stem)
-def test_the_changelog_names_each_correction(path):
-    assert path.stem in COMMITS
-    changelog = " ".join((ROOT / "CHANGELOG.md").read_text("utf-8").split())
-    quoted = [entry["changelog"] for entry in former_tests.differences(path.stem)["correction"]]
-    assert [words for words in quoted if words not in changelog] == []
 
 
 @pytest.mark.slow

@@ -14,7 +14,7 @@ import trio
 
 from tests.checkpoints.models import SqliteModel
 from tests.cli.shell import PROGRAM, Server, run
-from tests.released.programs import COMMITS
+from tests.released.programs import RELEASES
 from tests.released.write import (
     AFTER,
     BEFORE,
@@ -78,22 +78,18 @@ NOT_HANDLED = {
 PARKED = {"listener": "picky", "error": "ValueError", "reason": "out of tea"}
 
 
-def releases(*, but=()):
-    """Run a test for each release, so also for a new one, but for those that could not store such data."""
-    return pytest.mark.parametrize("commit", [commit for commit in COMMITS if commit not in but])
+def releases_since(first):
+    return RELEASES[RELEASES.index(first) :]
 
 
-since_4c35b40 = releases(but=["fffb429"])
-since_74bb5c2 = releases(but=["fffb429", "4c35b40"])
-after_37aee61 = releases(but=["fffb429", "4c35b40", "74bb5c2", "37aee61"])
-after_0630b88 = releases(but=["fffb429", "4c35b40", "74bb5c2", "37aee61", "0630b88"])
-after_565b63e = releases(but=COMMITS[: COMMITS.index("565b63e") + 1])
-after_466aedd = releases(but=COMMITS[: COMMITS.index("466aedd") + 1])
+def since(first):
+    """Run a test for the first release that could store such data, and for each later one."""
+    return pytest.mark.parametrize("release", releases_since(first))
 
 
 @pytest.fixture
-def folder(commit, tmp_path):
-    for file in (STORED / commit).iterdir():
+def folder(release, tmp_path):
+    for file in (STORED / release).iterdir():
         (tmp_path / file.stem).write_bytes(gzip.decompress(file.read_bytes()))
     return tmp_path
 
@@ -160,7 +156,7 @@ async def assert_group(conn, types):
 # --- the node's file
 
 
-@releases()
+@since("0.1.0")
 async def test_a_node_has_its_whole_log(folder, source):
     assert await log_of(source) == (folder / "source.log").read_text("utf-8").splitlines()
     await assert_content(source)
@@ -168,7 +164,7 @@ async def test_a_node_has_its_whole_log(folder, source):
     await assert_group(source, ["Shipped"])
 
 
-@releases()
+@since("0.1.0")
 async def test_a_node_has_its_users_and_the_settings_of_groups(folder):
     async with (
         opened(folder / "source.db", "4.1.1") as (node, _),
@@ -179,13 +175,13 @@ async def test_a_node_has_its_users_and_the_settings_of_groups(folder):
     assert (jane.full_name, jane.groups, jane.disabled) == ("Jane Doe", ("staff",), False)
 
 
-@since_4c35b40
+@since("0.1.0.post1")
 async def test_a_node_without_tcp_has_its_whole_log(folder):
     async with opened(folder / "grpc.db", "26.1") as (_, conn):
         assert await log_of(conn) == (folder / "grpc.log").read_text("utf-8").splitlines()
 
 
-@since_74bb5c2
+@since("0.2.0")
 async def test_a_projection_and_a_group_on_all_continue(folder):
     async with opened(folder / "grpc.db", "26.1") as (node, conn), open_admin(node.settings) as admin:
         await conn.append("others", NewEvent("Filtered"))
@@ -197,29 +193,26 @@ async def test_a_projection_and_a_group_on_all_continue(folder):
                 assert (await anext(events)).type == "Moved"
 
 
-@releases(but=["fffb429", "4c35b40", "74bb5c2"])
+@since("0.3.0")
 async def test_a_command_is_recognised_when_it_is_repeated(folder):
     async with opened(folder / "commands.db", "26.1") as (_, conn):
         result = await deposit(conn, 500)
     assert (result.state, result.number, [event.amount for event in result.events]) == (31, 1, [30, 1])
 
 
-@after_37aee61
+@since("0.4.0")
 async def test_a_command_is_recognised_by_its_cause(folder):
     async with opened(folder / "commands.db", "26.1") as (_, conn):
         results = await react(conn, 500)
     assert [(result.is_repeat, [event.amount for event in result.events]) for result in results] == [(True, [7])] * 4
 
 
-WITHOUT_SNAPSHOTS = ["fffb429", "4c35b40", "74bb5c2", "37aee61", "0630b88", "0a0de43", "957e5fc", "fd9d9f4"]
-
-
-@pytest.mark.parametrize("commit", [*(commit for commit in COMMITS if commit not in WITHOUT_SNAPSHOTS), "unreleased"])
-async def test_a_command_starts_from_a_snapshot(commit, tmp_path):
-    if commit == "unreleased":
+@pytest.mark.parametrize("release", [*releases_since("0.8.0"), "unreleased"])
+async def test_a_command_starts_from_a_snapshot(release, tmp_path):
+    if release == "unreleased":
         await store_snapshot(tmp_path / "snapshots.db", statements_on)
     else:
-        (tmp_path / "snapshots.db").write_bytes(gzip.decompress((STORED / commit / "snapshots.db.gz").read_bytes()))
+        (tmp_path / "snapshots.db").write_bytes(gzip.decompress((STORED / release / "snapshots.db.gz").read_bytes()))
     applied = []
     async with opened(tmp_path / "snapshots.db", "26.1") as (_, conn):
         result = await statements_on(conn, applied).decide("account-1", lambda _: [], id="2")
@@ -227,7 +220,7 @@ async def test_a_command_starts_from_a_snapshot(commit, tmp_path):
     assert (result.is_repeat, applied) == (True, [3])
 
 
-@after_565b63e
+@since("0.9.0")
 async def test_a_snapshot_remembers_which_tags_were_passed(folder):
     applied = []
     async with opened(folder / "tags.db", "26.1") as (_, conn):
@@ -237,7 +230,7 @@ async def test_a_snapshot_remembers_which_tags_were_passed(folder):
     assert ["kind" in size.model_fields_set for size in sizes] == [False, True, True]
 
 
-@after_565b63e
+@since("0.9.0")
 async def test_a_snapshot_with_other_fields_is_skipped(folder):
     class WithFee(Large):
         fee: int = 0
@@ -251,7 +244,7 @@ async def test_a_snapshot_with_other_fields_is_skipped(folder):
 # --- checkpoints
 
 
-@releases()
+@since("0.1.0")
 async def test_listeners_continue_from_a_file(folder, source):
     assert await run_listeners(source, FileCheckpoints(folder / "checkpoints.json")) == NOT_HANDLED
 
@@ -260,7 +253,7 @@ def rows_of(found):
     return [(name, type_) for name, types in found.items() for type_ in types]
 
 
-@releases()
+@since("0.1.0")
 async def test_listeners_continue_from_sqlite(folder, source):
     with closing(sqlite3.connect(folder / "checkpoints.db")) as db:
         before = db.execute("SELECT * FROM handled").fetchall()
@@ -281,7 +274,7 @@ def restored_dsn(folder, dump, dsn):
 
 
 @pytest.mark.postgres
-@since_74bb5c2
+@since("0.2.0")
 async def test_listeners_continue_from_postgres(restored_dsn, source):
     before = query(restored_dsn, "SELECT * FROM handled")
     assert await run_listeners(source, PostgresCheckpoints(restored_dsn)) == NOT_HANDLED
@@ -289,7 +282,7 @@ async def test_listeners_continue_from_postgres(restored_dsn, source):
 
 
 @pytest.mark.postgres
-@after_466aedd
+@since("0.10.0")
 @pytest.mark.parametrize("dump", ["version.sql"])
 async def test_a_version_continues_and_can_be_dropped(restored_dsn, source):
     before = query(restored_dsn, "SELECT * FROM orders_v1.handled")
@@ -315,13 +308,13 @@ async def assert_partitions_continue(conn, dsn):
 
 
 @pytest.mark.postgres
-@after_37aee61
+@since("0.4.0")
 @pytest.mark.parametrize("dump", ["partitions.sql"])
 async def test_partitions_continue(restored_dsn, source):
     await assert_partitions_continue(source, restored_dsn)
 
 
-@since_4c35b40
+@since("0.1.0.post1")
 async def test_the_end_of_the_log_over_grpc_keeps_its_meaning(folder):
     async def handle(event):
         handled.append(event)
@@ -347,7 +340,7 @@ def database(request, folder):
     return PostgresCheckpoints(restored), partial(query, restored), f"--postgres={restored}"
 
 
-@after_0630b88
+@since("0.5.0")
 @pytest.mark.parametrize("dump", ["dead-letters.sql"])
 async def test_dead_letters_hold_back_their_key_and_are_retried_in_order(source, database, dump):
     store, execute, _ = database
@@ -363,7 +356,7 @@ async def test_dead_letters_hold_back_their_key_and_are_retried_in_order(source,
     assert execute("SELECT * FROM handled") == before + [("order-1", type_) for type_ in errors]
 
 
-@after_0630b88
+@since("0.5.0")
 @pytest.mark.parametrize("dump", ["dead-letters.sql"])
 def test_the_status_of_an_older_replica_is_shown(database, dump):
     _, execute, option = database
@@ -376,31 +369,31 @@ def test_the_status_of_an_older_replica_is_shown(database, dump):
 # --- copies
 
 
-@since_4c35b40
-async def test_a_copy_is_continued(commit, source, target):
+@since("0.1.0.post1")
+async def test_a_copy_is_continued(release, source, target):
     # No copy creates users.
     assert [difference.stream for difference in await find_differences(source, target)] == ["$user-jane"]
     # Format 1 has no placeholders for scavenged events.
-    await assert_content(target, first_kept=0 if commit == "4c35b40" else 1)
+    await assert_content(target, first_kept=0 if release == "0.1.0.post1" else 1)
     await assert_deletes(target)
     await assert_group(target, ["Packed", "Shipped"])
 
 
-@since_4c35b40
+@since("0.1.0.post1")
 async def test_checkpoints_are_translated_with_the_record_of_a_copy(folder, source, target):
     checkpoints = FileCheckpoints(folder / "checkpoints.json")
     await move_checkpoints(source, target, checkpoints, LISTENERS)
     assert await run_listeners(target, checkpoints) == NOT_HANDLED
 
 
-@since_74bb5c2
+@since("0.2.0")
 async def test_translated_checkpoints_are_not_translated_again(folder, source, target):
     stored, checkpoints = json.loads((folder / "moved.json").read_text()), FileCheckpoints(folder / "moved.json")
     assert await move_checkpoints(source, target, checkpoints, LISTENERS) == {name: stored[name] for name in LISTENERS}
     assert await run_listeners(target, checkpoints) == NOT_HANDLED
 
 
-@after_37aee61
+@since("0.4.0")
 async def test_a_marker_lets_checkpoints_be_translated_for_another_target(folder, source):
     """That needs the original checkpoint and the landmarks of the source, which format 2 has."""
     checkpoints = FileCheckpoints(folder / "moved.json")
@@ -416,7 +409,7 @@ async def test_a_marker_lets_checkpoints_be_translated_for_another_target(folder
 
 
 @pytest.mark.postgres
-@after_37aee61
+@since("0.4.0")
 @pytest.mark.parametrize("dump", ["moved-partitions.sql"])
 async def test_translated_partitions_are_not_translated_again(restored_dsn, source, target):
     before = query(restored_dsn, "SELECT * FROM trio_extreme_checkpoints ORDER BY name")
@@ -425,7 +418,7 @@ async def test_translated_partitions_are_not_translated_again(restored_dsn, sour
     await assert_partitions_continue(target, restored_dsn)
 
 
-@after_565b63e
+@since("0.9.0")
 async def test_a_rejected_listener_that_was_rebuilt_on_the_target_is_not_translated(folder, source, target):
     async def clear(db):
         await db.execute("DELETE FROM handled")
@@ -451,7 +444,7 @@ async def with_orphans(folder):
         yield source, target
 
 
-@after_37aee61
+@since("0.4.0")
 async def test_a_copy_knows_its_orphans(with_orphans):
     source, target = with_orphans
     for stream in ("orphan", "late"):
@@ -466,7 +459,7 @@ async def test_a_copy_knows_its_orphans(with_orphans):
     assert await find_differences(source, target) == []
 
 
-@after_37aee61
+@since("0.4.0")
 async def test_a_translated_checkpoint_skips_nothing_that_comes_before_a_late_stream(folder, with_orphans):
     source, target = with_orphans
     assert [event.data for event in await read(target, "$copy-late")] == [b"late"]
@@ -483,26 +476,26 @@ def succeeds(*arguments):
     assert result.code == 0, result.err
 
 
-@releases()
+@since("0.1.0")
 def test_exported_streams_are_imported(folder, server):
     succeeds("import", "--url", server.admin_url, folder / "streams.jsonl")
     server.call(lambda conn: assert_events(conn, ["order-1", "фото", "cut"], first_kept=0))
 
 
-@releases()
+@since("0.1.0")
 def test_an_exported_log_is_imported(folder, server):
     succeeds("import", "--url", server.admin_url, folder / "all.jsonl")
     server.call(lambda conn: assert_content(conn, first_kept=0))
 
 
-@releases()
+@since("0.1.0")
 def test_an_exported_log_is_restored(folder, server):
     succeeds("import", "--restore", "--url", server.admin_url, folder / "all.jsonl")
     server.call(assert_content)
     server.call(lambda conn: assert_group(conn, ["Packed", "Shipped"]))
 
 
-@after_565b63e
+@since("0.9.0")
 @pytest.mark.parametrize(("count", "options"), [(GROUP_COUNT, []), (3, ["--partial"])], ids=["whole", "cut off"])
 async def test_shortened_lists_restore_the_settings_and_starts_of_groups(folder, count, options):
     backup = (folder / "groups.jsonl").read_bytes()
@@ -520,7 +513,7 @@ async def test_shortened_lists_restore_the_settings_and_starts_of_groups(folder,
                     assert (await anext(events)).number == number
 
 
-@since_74bb5c2
+@since("0.2.0")
 async def test_a_restored_backup_has_its_deletes_and_translates_checkpoints(folder):
     backup, checkpoints = folder / "all.jsonl", folder / "checkpoints.json"
     async with opened(folder / "new.db", "4.1.1") as (node, conn):

@@ -1,6 +1,6 @@
-"""Has a release store some of everything, for test_stored.py: `python -m tests.released.write COMMIT`.
+"""Has a release store some of everything, for test_stored.py: `python -m tests.released.write VERSION`.
 
-The package of that commit comes from git, and writes stored/COMMIT. Never write a folder again to silence a failure.
+The package of that release comes from git, and writes stored/VERSION. Never write a folder again to silence a failure.
 This program runs with each release, so it asks what the package has.
 
 Listeners and a copy stop after the events of `BEFORE`. Then `AFTER` is appended, and the node is exported.
@@ -446,17 +446,17 @@ async def write(folder):
         (folder / "source.log").write_text("\n".join(await log_of(conn)), "utf-8")
 
 
-def main(commit):
+def main(release):
     with TemporaryDirectory() as package, TemporaryDirectory() as folder:
-        extract(commit, ["trio_extreme"], package)
+        extract(release, ["trio_extreme"], package)
         # Python looks in the current folder first, so the child finds that package and today's tests.
-        command = [sys.executable, "-m", "tests.released.write", commit, folder]
+        command = [sys.executable, "-m", "tests.released.write", release, folder]
         subprocess.run(command, cwd=package, env=os.environ | {"PYTHONPATH": str(ROOT)}, check=True)
-        (STORED / commit).mkdir(parents=True)
+        (STORED / release).mkdir(parents=True)
         for file in Path(folder).iterdir():
             # The others are locks.
             if content := file.read_bytes():
-                (STORED / commit / f"{file.name}.gz").write_bytes(gzip.compress(content, mtime=0))
+                (STORED / release / f"{file.name}.gz").write_bytes(gzip.compress(content, mtime=0))
 
 
 if __name__ == "__main__":

@@ -139,7 +139,7 @@ async def test_checkpoints_are_positions_that_other_clients_can_use(conn):
 
 @pytest.mark.parametrize("protocol", ["grpc"])
 async def test_a_checkpoint_just_after_an_event_resumes_exactly(conn):
-    """Release 4c35b40 stored such positions over gRPC, with a prepare position that is one too large."""
+    """Release 0.1.0.post1 stored such positions over gRPC, with a prepare position that is one too large."""
     seen = (await conn.append("people", new_events(3))).position
     await conn.append("people", new_events(2))
     stored = te.Position(seen.commit, seen.prepare + 1, inclusive=True)
