@@ -65,7 +65,9 @@ def test_every_logger_is_listed():
     assert set(re.findall(r"^\| `(trio_extreme\.\w+)` \|", read_page("observability"), re.MULTILINE)) == loggers
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+@pytest.mark.parametrize(
+    "page", [*PAGES, pytest.param(ROOT / "tests/README.md", id="tests")], ids=lambda page: page.stem
+)
 def test_link_targets_exist(page):
     for target, _, anchor in re.findall(r"\]\((?!https?:)([^)#]*)(#?)([^)]*)\)", page.read_text("utf-8")):
         linked = page.parent / target if target else page
@@ -84,6 +86,7 @@ def anchors_of(page):
     "page",
     [
         "CONTRIBUTING.md",
+        "tests/README.md",
         "docs/internals/architecture.md",
         "docs/internals/tasks.md",
         "docs/internals/reliance.md",

@@ -76,7 +76,7 @@ def run_haproxy(folder, backend, *, lines=()):
 def run_traefik(folder, backend):
     program = shutil.which("traefik", path=f"{os.environ['PATH']}{os.pathsep}{ROOT / 'build/traefik/bin'}")
     if program is None:
-        pytest.skip("Debian has no Traefik; .ci/run and `nox -s proxies` install it only where micromamba exists")
+        pytest.skip("Debian has no Traefik; with micromamba, `.ci/install-tools traefik` installs it")
     port, routes = free_port(), folder / "routes.yml"
     routes.write_text(TRAEFIK.replace("10.0.0.1:2113", f"127.0.0.1:{backend}"))
     options = [f"--entrypoints.grpc.address=127.0.0.1:{port}", f"--providers.file.filename={routes}"]

@@ -2,7 +2,7 @@
 
 `pytest --cluster` runs them against an embedded cluster in memory, over both protocols.
 
-Without an option, they run on the embedded node like all others. CONTRIBUTING.md has the rules for these tests.
+Without an option, they run on the embedded node like all others. tests/README.md has the rules for these tests.
 """
 
 import json

@@ -1,0 +1,84 @@
+"""`.ci/release.py` resumes its checks, and builds only a package that has passed them all."""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+FILES = {
+    ".gitignore": "build/\n__pycache__/\n",
+    "pyproject.toml": '[project]\nversion = "2.0"\nclassifiers = ["Programming Language :: Python :: 3.11"]\n',
+    "tests/released/commits.toml": '"1.0" = "0123abc"\n',
+    "trio_extreme/__init__.py": "",
+    # `python -m nox` finds this one, whose sessions take no time.
+    "nox.py": "import os, sys\nprint('session', sys.argv[-1])\nsys.exit(sys.argv[-1] == os.environ['FAILING'])\n",
+}
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("git"), reason="it needs git")]
+
+
+@pytest.fixture(autouse=True)
+def _project(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    # In a hook, these would lead git to the real repository.
+    for name in [name for name in os.environ if name.startswith("GIT_")]:
+        monkeypatch.delenv(name)
+    monkeypatch.setenv("GIT_CONFIG_GLOBAL", os.devnull)
+    git("init", "--quiet")
+    commit(FILES | {".ci/release.py": (ROOT / ".ci/release.py").read_text("utf-8")})
+
+
+def git(*arguments):
+    subprocess.run([shutil.which("git"), "-c", "user.name=a", "-c", "user.email=a@example.com", *arguments], check=True)
+
+
+def commit(files):
+    for name, text in files.items():
+        Path(name).parent.mkdir(parents=True, exist_ok=True)
+        Path(name).write_text(text, "utf-8")
+    git("add", "--all")
+    git("commit", "--quiet", "--message=Change")
+
+
+def release(step, *, failing="", code=0):
+    """Return the sessions that the step has run."""
+    command = [sys.executable, ".ci/release.py", step]
+    done = subprocess.run(command, env=os.environ | {"FAILING": failing}, capture_output=True, text=True, check=False)
+    assert (done.returncode, "Traceback" in done.stderr) == (code, False), done.stderr
+    return [line.split()[1] for line in done.stdout.splitlines() if line.startswith("session ")]
+
+
+def test_the_checks_resume_after_a_test_is_corrected():
+    *passed, failed = release("check", failing="tests-3.11", code=1)
+    assert release("build", code=1) == []
+    commit({"tests/test_it.py": ""})
+    resumed = release("check")
+    assert resumed[0] == failed == "tests-3.11"
+    assert passed
+    assert set(passed).isdisjoint(resumed)
+    assert release("check") == []
+    assert release("build", failing="record", code=1) == ["record"]
+    assert release("build", failing="dist", code=1) == release("build") == ["record", "dist"]
+
+
+def test_a_changed_package_is_checked_again_from_the_failure():
+    *passed, failed = release("check", failing="long", code=1)
+    commit({"trio_extreme/fix.py": ""})
+    resumed = release("check")
+    assert (resumed[0], resumed[-len(passed) :]) == (failed, passed)
+    commit({"trio_extreme/later.py": ""})
+    assert release("build", code=1) == []
+
+
+def test_uncommitted_changes_are_rejected():
+    Path("trio_extreme/new.py").touch()
+    assert release("check", code=1) == []
+
+
+def test_a_released_version_is_rejected():
+    commit({"tests/released/commits.toml": '"2.0" = "0123abc"\n'})
+    assert release("check", code=1) == []
