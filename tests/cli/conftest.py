@@ -4,6 +4,7 @@ import logging
 import os
 import sys
 from contextlib import ExitStack
+from math import inf
 
 import pytest
 
@@ -26,7 +27,10 @@ def _environment(monkeypatch):
 
 
 @pytest.fixture
-def start_server():
+def start_server(monkeypatch):
+    # These nodes run on the real clock. On a busy machine, any command could add "waiting for …" to its output.
+    monkeypatch.setattr("trio_extreme.cli.shared.waiting._TICKS_BEFORE_REPORT", inf)
+
     def start(**options):
         server = Server(**options)
         stack.callback(server.stop)
