@@ -111,6 +111,12 @@ class Group:
         return self.settings.checkpoint_after_time or 2**31 - 1
 
     @property
+    def shown_message_timeout(self) -> int:
+        """The message timeout in milliseconds, as the page of the group shows it."""
+        milliseconds = self.settings.message_timeout_milliseconds
+        return -(2**31) if milliseconds == 0 and self._version.shows_negative_timeout else milliseconds
+
+    @property
     def rate(self) -> float:
         """Deliveries per second."""
         seconds = self._clock() - self.began

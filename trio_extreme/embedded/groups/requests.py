@@ -101,8 +101,14 @@ class Groups:
             _complete(request, "AlreadyExists", f"Group '{settings.subscription_group_name}' already exists.")
         elif self._accepts(request, settings):
             self._begin(settings)
-            self._store_settings(request)
-            _complete(request, "Success")
+            if self._version.stores_groups_after and self._after is not None:
+                self._after(self._version.stores_groups_after, lambda: self._finish_creating(request))
+            else:
+                self._finish_creating(request)
+
+    def _finish_creating(self, request: Request) -> None:
+        self._store_settings(request)
+        _complete(request, "Success")
 
     def update(self, request: Request) -> None:
         """Restart a group from its last checkpoint, with other settings."""
@@ -110,8 +116,8 @@ class Groups:
             # Both requests have the same fields.
             settings: Any = Settings.FromString(request.message.SerializeToString())
             if isinstance(group.settings, LogSettings):
-                # A filter stays as it is.
-                settings = LogSettings(settings, group.settings.filter)
+                kept = schema.Filter() if self._version.updates_remove_filters else group.settings.filter
+                settings = LogSettings(settings, kept)
             if self._accepts(request, settings):
                 self._end(group)
                 self._begin(settings)

@@ -66,7 +66,7 @@ def log_pages(
 ) -> Iterator[Sequence[Record]]:
     """Read at most `count` of the matching events from `start` on. Raises `CallFailed` if no record begins there.
 
-    A filter examines `window` events at a time.
+    A filter examines `window` events at a time. After the last event, it searches on up to the next match.
     """
     if not backward and start.commit > store.log.last and not store.storage.begins(start.commit):
         # Within the last record, servers see that no other can follow, before they notice the wrong position.
@@ -75,7 +75,8 @@ def log_pages(
     if matches is not None and store.version.skips_in_transactions:
         search = Search(matches, min(count, STEP), window, skips=True)
     is_end = False
-    while count and not is_end:
+    has_more = False
+    while not (is_end or has_more) and (count or matches is not None):
         try:
             if search is None:
                 page = (store.log.backward if backward else store.log.forward)(start, PAGE)
@@ -86,7 +87,9 @@ def log_pages(
             kind = "ReadAllResult" if matches is None else "FilteredReadAllResult"
             result = "Error" if start.commit > store.log.end else "InvalidPosition"
             raise _read_failed(store, kind, result, str(error)) from error
-        records = list(filter(matches, page.records))[:count]
+        found = list(filter(matches, page.records))
+        has_more = len(found) > count
+        records = found[:count]
         count -= len(records)
         start = page.next
         yield records

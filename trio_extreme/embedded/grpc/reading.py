@@ -22,6 +22,7 @@ from trio_extreme.embedded.requests.filters import make_predicate
 from trio_extreme.embedded.storage.log import LogReadError
 from trio_extreme.embedded.storage.metadata import Right
 from trio_extreme.embedded.storage.records import DELETED_TYPE, WIDE_TOMBSTONE, LogPosition, Record
+from trio_extreme.embedded.storage.store import SETTINGS_STREAM
 from trio_extreme.grpc.calls import CallFailed, Status
 from trio_extreme.grpc.messages import streams
 from trio_extreme.wire.commands import Command
@@ -82,6 +83,7 @@ class _Reader:
         self._stream = ALL_STREAM if self._is_log else decode_name(options.stream.stream_identifier)
         self._check_right()
         self.index = find_index(options) if core.store.version.has_indexes else None
+        self._settings_number = None if self.index is None else core.store.last_number(SETTINGS_STREAM)
         self._matches: Callable[[Record], bool] | None = None
         if self.index is None and options.HasField("filter"):
             try:
@@ -93,6 +95,15 @@ class _Reader:
 
     def _check_right(self) -> None:
         if not is_allowed(self._store, self._call.identity, Right.READ, self._stream):
+            raise access_denied()
+
+    def _recheck_index(self) -> None:
+        """After a write to `$settings`, servers check the right to a stream with the name of the index, not `$all`."""
+        if self.index is None or (number := self._store.last_number(SETTINGS_STREAM)) == self._settings_number:
+            return
+        self._settings_number = number
+        (name,) = self._options.filter.stream_identifier.prefix
+        if not is_allowed(self._store, self._call.identity, Right.READ, name):
             raise access_denied()
 
     async def read_once(self) -> None:
@@ -148,6 +159,7 @@ class _Reader:
         is_live = False
         lacks_position = self._matches is not None and options.all.HasField("start")
         while True:
+            self._recheck_index()
             for page in follower.new_pages():
                 lacks_position = lacks_position and not page
                 if page and version.rechecks_subscriptions:

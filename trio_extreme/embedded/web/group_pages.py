@@ -120,6 +120,7 @@ class GroupPages:
         if group is None:
             return plain(404, "", kind=JSON)
         config = {key: getattr(group.settings, name) for key, name in _CONFIG.items()}
+        config["messageTimeoutMilliseconds"] = group.shown_message_timeout
         config["checkPointAfterMilliseconds"] = group.shown_checkpoint_time
         config["preferRoundRobin"] = group.settings.named_consumer_strategy == ROUND_ROBIN
         document = self._summary(group, visit)
