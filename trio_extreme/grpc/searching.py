@@ -47,6 +47,10 @@ class SilentSearch:
                 f", and had to start again {self._cuts} time(s). {_REMEDY}" if self._cuts else "",
             )
 
+    def forget_call(self) -> None:
+        """Note that the reader has cancelled its call, which is no cut."""
+        self._call = None
+
     def check(self, session: Carrier) -> None:
         """Raise `OperationTimedOut` if the search keeps being cut."""
         self._count_cut()
