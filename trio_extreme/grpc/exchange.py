@@ -34,7 +34,7 @@ MAX_UNPROCESSED = 5
 
 
 class Features(NamedTuple):
-    """A server's version, such as (23, 10), and its methods, such as "streams/batchappend". Empty if unknown."""
+    """A server's version, such as (23, 10, 7), and its methods, such as "streams/batchappend". Empty if unknown."""
 
     version: tuple[int, ...] = ()
     methods: frozenset[str] = frozenset()
@@ -132,6 +132,10 @@ class Exchange:
         """Wait until a queued call has begun. That time does not count for the attempt: another would queue again."""
         self.lift_attempt_timeout()
         await call.begun()
+        self.restore_attempt_timeout()
+
+    def restore_attempt_timeout(self) -> None:
+        """Undo `lift_attempt_timeout`, and give the attempt its whole time again."""
         self.request.expires = -inf
         self.extend_attempt()
 
