@@ -22,8 +22,10 @@ from trio_extreme.copying.groups import Group
 from trio_extreme.copying.servers import Server
 from trio_extreme.errors import CheckpointError, GroupNotFound, InvalidArgument, WrongExpectedVersion
 from trio_extreme.model.groups import ConsumerStrategy
-from trio_extreme.model.values import ANY
+from trio_extreme.model.indexes import index_named_by
+from trio_extreme.model.values import ALL, ANY
 from trio_extreme.net.waits import waiting_for
+from trio_extreme.operations.persistent import CreateGroup
 
 RestoreParked: TypeAlias = Callable[[], Awaitable[None]] | None
 
@@ -49,7 +51,12 @@ class GroupLoader:
             with suppress(CheckpointError):
                 await restore()
         group = self._group
-        await retry(self._conn.ensure_persistent, group.stream, group.name, self._settings, filter=group.filter)
+        if index_named_by(group.filter) is None:
+            await retry(self._conn.ensure_persistent, group.stream, group.name, self._settings, filter=group.filter)
+            return
+        # `ensure_persistent` rejects a group on an index, but one that the source has must not stop a migration.
+        create = self._conn._configure(CreateGroup, ALL, group.name, self._settings, group.filter, repeatable=True)  # noqa: SLF001
+        await retry(self._conn._engine.requests.call, create)  # noqa: SLF001
 
     async def forget_checkpoint(self) -> None:
         """Delete the checkpoint, which would beat `start_from`. It takes effect with `reload`."""

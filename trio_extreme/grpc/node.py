@@ -16,12 +16,15 @@ from trio_extreme.operations.node import Ping, Scavenge
 SAYS_CAUGHT_UP = (23, 10)
 """The first version whose subscriptions say when they have sent all stored events."""
 
+UPDATES_REMOVE_FILTERS = ((22, 10, 0), (22, 10, 1), (22, 10, 2), (22, 10, 3), (23, 6, 0))
+"""The releases on which an update removes the filter of a group."""
+
 SILENT_GOSSIP = (
     "A single server 20.10 never answers the first gRPC call, and gRPC is not supported before 22.10: connect to "
     "such a server over TCP, with eventstore://HOST:1113 and the server option EnableExternalTcp"
 )
 
-_VERSION = re.compile(r"([0-9]{1,4})\.([0-9]{1,4})")
+_VERSION = re.compile(r"([0-9]{1,4})\.([0-9]{1,4})(?:\.([0-9]{1,4}))?")
 
 
 async def ping(exchange: Exchange, _: Ping) -> None:
@@ -39,6 +42,7 @@ async def check_filter_support(exchange: Exchange, _: CheckFilterSupport) -> Ser
         takes_deleted_for_missing=RECORDS.lower() in features.methods,
         has_checks=RECORDS.lower() in features.methods,
         has_indexes=features.has(INDEXES),
+        updates_remove_filters=features.version in UPDATES_REMOVE_FILTERS,
     )
 
 
@@ -56,4 +60,4 @@ async def scavenge(exchange: Exchange, operation: Scavenge) -> ScavengeResult:
 def read_features(answer: Any) -> Features:
     match = _VERSION.match(answer.event_store_server_version)
     methods = frozenset(f"{each.service_name.rpartition('.')[2]}/{each.method_name}".lower() for each in answer.methods)
-    return Features(tuple(map(int, match.groups())) if match else (), methods)
+    return Features(tuple(int(part) for part in match.groups() if part) if match else (), methods)

@@ -107,6 +107,8 @@ class ServerTraits(NamedTuple):
     has_checks: bool = False
     #: A stream prefix that begins with `$idx-` selects a secondary index. Over TCP it never does.
     has_indexes: bool = False
+    #: An update of a group on `$all` removes its filter.
+    updates_remove_filters: bool = False
 
 
 class CheckFilterSupport(Operation[ServerTraits]):
