@@ -52,6 +52,13 @@ async def test_a_user_who_has_lost_the_permission_gets_the_error(version):
                 await anext(events)
 
 
+@versions
+async def test_a_user_who_never_had_the_permission_gets_the_error(version):
+    async with open_over_grpc(version) as (_, conn), conn.subscribe_all(filter=ORDERS, credentials=KATE) as events:
+        with trio.fail_after(60), pytest.raises(AccessDenied):
+            await anext(events)
+
+
 async def test_a_server_that_ends_every_call_causes_no_busy_loop(monkeypatch):
     def deny(reader):
         calls.append(reader)

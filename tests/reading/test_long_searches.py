@@ -4,8 +4,9 @@ import pytest
 import trio
 
 from tests.support.grpc_nodes import open_over_grpc
+from tests.support.listening import Seen, listen
 from tests.support.server import promptly, unique
-from trio_extreme import Filter, NewEvent
+from trio_extreme import ALL, Filter, NewEvent
 from trio_extreme.embedded.grpc import pages, reading
 
 ORDERS = Filter.by_stream("order-")
@@ -73,13 +74,24 @@ async def test_a_call_that_has_sent_all_its_events_is_cancelled_while_the_reader
 
 async def test_calls_that_brought_only_system_events_do_not_count_as_cut(searching):
     async with open_over_grpc("26.0", operation_timeout=5) as (_, conn):
-        for count in (1, 10, 100):
+        # Each call reaches its limit at the end of one of these runs.
+        for count in (1, 8, 72):
             await add_others(conn)
             await conn.append("order-1", [NewEvent("$System") for _ in range(count)])
         await add_others(conn)
         await conn.append("order-1", NewEvent("Placed"))
         reader = conn.read_all(count=1, filter=Filter.by_index("$idx-ce-order"))
         assert [event.type async for event in reader] == ["Placed"]
+
+
+async def test_a_listener_finds_its_next_event_without_waiting_for_a_second_one(searching):
+    async with open_over_grpc() as (_, conn):
+        before = await conn.head()
+        written = await conn.append("order-1", NewEvent("Placed"))
+        await add_others(conn)
+        listener = listen(conn, Seen(), ALL, filter=ORDERS)
+        with promptly():
+            assert (await listener._source.find_next(before))[1] == written.position
 
 
 @pytest.mark.parametrize("version", ["23.10", "26.1"])

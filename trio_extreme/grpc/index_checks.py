@@ -14,10 +14,8 @@ from typing import TypeVar
 
 import trio
 
-from trio_extreme.errors import NotReady
 from trio_extreme.grpc.exchange import Exchange
 from trio_extreme.model.filters import Filter
-from trio_extreme.operations.base import RetryLater
 
 logger = logging.getLogger("trio_extreme.subscriptions")
 
@@ -25,20 +23,17 @@ T = TypeVar("T")
 
 
 async def wait_for_check(exchange: Exchange, index: Filter, subject: str, check: Callable[[], Awaitable[T]]) -> T:
-    """Return the result of a check for `subject`. Raises `RetryLater` if the server is unavailable or was replaced."""
+    """Return the result of a check for `subject`. Raises `RetryLater` if the server is unavailable."""
     watch = exchange.session.watch
-    returns = watch.returns
     seconds = exchange.session.settings.attempt_timeout
     exchange.lift_attempt_timeout()
     try:
         while True:
             with trio.move_on_after(seconds):
                 return await check()
+            # An outage must not be blamed on the index.
             watch.doubt()
             await watch.confirm()
-            if watch.returns != returns:
-                # The caller has chosen the index by the version of the previous server.
-                raise RetryLater(NotReady("the server was interrupted during the check of an index"), executed=False)
             logger.warning(
                 "the check of the index %r for %s got no response within %g s, and is repeated with twice that time. "
                 "The check takes longer as the index grows: if this happens often, raise attempt_timeout",
