@@ -377,8 +377,9 @@ def test_a_developer_keeps_the_number_and_uses_a_fresh_database(shop, monkeypatc
     [
         [("item TEXT", "item CITEXT"), ("COUNT = ", detail_with("extensions") + "COUNT = ")],
         [("item TEXT", "item extensions.citext")],
+        [("item TEXT", "item CITEXT")],
     ],
-    ids=["search path", "qualified"],
+    ids=["search path", "qualified", "plain"],
 )
 def test_an_extension_in_its_own_schema_outlasts_a_version(shop, changes):
     shop.query("CREATE SCHEMA extensions; CREATE EXTENSION citext SCHEMA extensions")

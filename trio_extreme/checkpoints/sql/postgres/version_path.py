@@ -1,0 +1,61 @@
+"""Sets the search path of a connection whose store has a version. All functions block.
+
+Rule 1: without a framework, no old table is on the path. A build would write to such a table if `setup` lacked it.
+Rule 2: extensions are on the path where rule 1 allows it. If PostgreSQL does not find the operators of `citext`, it
+silently uses those of `text`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from trio_extreme.checkpoints.drivers.base import Connection
+from trio_extreme.checkpoints.sql.postgres import tables
+from trio_extreme.checkpoints.version import ReadModelVersion
+
+# `public` can be empty in development, and have tables in production.
+_ADD_EXTENSIONS = """
+    SELECT set_config('search_path', concat_ws(
+        ', ', nullif(current_setting('search_path'), ''), string_agg(quote_ident(nspname), ', ' ORDER BY nspname)
+    ), false)
+    FROM pg_namespace WHERE oid IN (SELECT extnamespace FROM pg_extension) AND has_schema_privilege(oid, 'USAGE')
+        AND nspname NOT IN ('public', %s) AND nspname <> ALL (current_schemas(true))
+        AND NOT EXISTS (SELECT FROM pg_class WHERE relnamespace = pg_namespace.oid AND relkind IN ('r', 'p', 'f'))
+"""
+_HIDDEN_CITEXT = """
+    WITH RECURSIVE hidden AS (
+        SELECT pg_type.oid AS id, nspname FROM pg_type JOIN pg_namespace ON pg_namespace.oid = typnamespace
+        WHERE typname = 'citext' AND typtype = 'b' AND nspname <> ALL (current_schemas(true))
+        UNION SELECT oid, nspname FROM pg_type JOIN hidden ON id IN (typbasetype, typelem)
+    )
+    SELECT concat(relname, '.', attname), quote_ident(nspname)
+    FROM hidden JOIN pg_attribute ON atttypid = id JOIN pg_class ON pg_class.oid = attrelid
+    WHERE relnamespace = to_regnamespace(%s) AND relkind IN ('r', 'p') AND NOT relispartition ORDER BY 1
+"""
+
+
+def set_search_path(connection: Connection, version: ReadModelVersion) -> None:
+    """Set the path for `setup`. A framework keeps its usual schemas, because its statements name the version."""
+    if not connection.database.has_framework:
+        connection.execute("SELECT set_config('search_path', %s, false)", version.schema)
+    add_extensions(connection, version)
+
+
+def add_extensions(connection: Connection, version: ReadModelVersion) -> None:
+    """Append each schema that has an extension and no table, except `public`."""
+    connection.execute(_ADD_EXTENSIONS, version.schema)
+
+
+@contextmanager
+def adding_new_extensions(connection: Connection, version: ReadModelVersion) -> Iterator[None]:
+    """Append the schemas of the extensions that the block installs, unless the block sets a path of its own."""
+    path = tables.path_entries(connection)
+    yield
+    if tables.path_entries(connection) == path:
+        add_extensions(connection, version)
+
+
+def find_hidden_citext(connection: Connection, version: ReadModelVersion) -> dict[str, str]:
+    """Return the `citext` columns that handlers compare by case, each with the schema of the extension."""
+    return dict(connection.fetch(_HIDDEN_CITEXT, version.schema))
