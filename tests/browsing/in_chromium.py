@@ -16,6 +16,8 @@ import trio
 from playwright.sync_api import expect, sync_playwright
 
 from tests.cli.shell import Server, Subprocess
+from tests.support.postgres import dsn, postgres
+from tests.support.versions import Shop, catch_up, fail_to_add
 from trio_extreme import (
     Acl,
     DeadLetter,
@@ -31,6 +33,8 @@ from trio_extreme import (
 )
 from trio_extreme.embedded import User
 from trio_extreme.listeners.service.overview import PartitionView
+
+__all__ = ["dsn", "postgres"]
 
 MARKUP = "<img src=x onerror=alert(1)>"
 COUNT = """fromStream('orders').when({
@@ -452,6 +456,33 @@ def test_listeners_link_to_their_failing_events(page, tmp_path, width):
             expect(cells(page, "balances").nth(1)).to_have_text("unknown", timeout=10_000)
             page.get_by_role("link", name=f"{MARKUP} #0").click()
             expect(page.locator("h1")).to_have_text("Returned")
+
+
+@pytest.mark.parametrize("width", [1280, 375])
+def test_a_failing_version_is_shown_beside_a_healthy_mailer(page, dsn, tmp_path, width):
+    page.set_viewport_size({"width": width, "height": 720})
+    with running() as node, blocking.open_connection(node.admin_url) as conn:
+        shop = Shop(conn, dsn)
+        shop.order()
+        shop.build(number="20270101_0800")
+        catch_up(shop.listener(shop.store_in(MARKUP)))
+        mailer = shop.listener(shop.store_in("public"), name="mailer")
+        reports = shop.listener(shop.store(number="20270104_0930"), fail_to_add, on_error=DeadLetter())
+        others = f"Not shown: the listeners in {MARKUP}, reports_v20270101_0800."
+        with browsing(node.admin_url, "--postgres", dsn) as address:
+            page.goto(f"{address}#/listeners")
+            expect(page.locator("main")).to_contain_text(others, timeout=20_000)
+            with blocking.run_listeners(mailer, reports):
+                expect(cells(page, "reports in reports_v20270104_0930")).to_contain_text(
+                    ["live", "KeyError", "1", "orders-0 #0", "KeyError"], timeout=30_000
+                )
+                expect(cells(page, "mailer")).to_contain_text(["live"], timeout=30_000)
+                expect(page.locator("main")).to_contain_text(others)
+                page.screenshot(path=tmp_path / "versions.png")
+                assert page.evaluate("document.documentElement.scrollWidth") <= width
+                assert page.locator("img").count() == 0
+                page.get_by_role("link", name="orders-0 #0").click()
+                expect(page.locator("h1")).to_have_text("OrderPlaced")
 
 
 def test_dead_letters_without_a_grant_are_shown_as_unknown(page, server):

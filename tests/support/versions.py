@@ -1,11 +1,13 @@
 """A shop whose read models have versions. Each model adds a row for each order, so a duplicate shows."""
 
 from collections import Counter
+from contextlib import contextmanager
 
 import pytest
 
+from tests.faces.using import wait_until
 from tests.support.postgres import PASSWORD, query
-from trio_extreme import ALL, Filter, NewEvent, PostgresCheckpoints, ReadModelVersion, blocking
+from trio_extreme import ALL, DeadLetter, Filter, NewEvent, PostgresCheckpoints, ReadModelVersion, blocking
 
 SETUP = "CREATE TABLE IF NOT EXISTS sales (item TEXT)"
 ITEMS = ["tea", "jam", "oil", "rye"]
@@ -14,6 +16,10 @@ PATIENCE = 60
 
 def add_row(event, db):
     db.execute("INSERT INTO sales (item) VALUES (%s)", [event.json()["item"]])
+
+
+def fail_to_add(event, db):
+    raise KeyError("item")
 
 
 def catch_up(*listeners):
@@ -67,6 +73,16 @@ class Shop:
 
     def build(self, name="reports", number="1", **options):
         catch_up(self.listener(self.store(name, number, **options)))
+
+    @contextmanager
+    def replica(self, name="reports", number="1", handle=add_row):
+        """Run a version that has caught up, and has published its status."""
+        listener = self.listener(self.store(name, number), handle, name=name, on_error=DeadLetter())
+        table = f"{name}_v{number}.trio_extreme_replicas"
+        with blocking.run_listeners(listener):
+            listener.catch_up()
+            wait_until(lambda: self.query(f"SELECT to_regclass('{table}')")[0][0] and self.query(f"TABLE {table}"))
+            yield
 
 
 @pytest.fixture

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from urllib.parse import quote
@@ -41,10 +42,14 @@ def naming_schemas_if_no_table() -> Iterator[None]:
 
 def option_for(schema: str) -> str:
     """Return the parameter of a URL that makes a schema the search path."""
+    return "options=" + quote(_setting_for(schema), safe="")
+
+
+def _setting_for(schema: str) -> str:
     if not re.fullmatch(r"[a-z0-9_]+", schema):
         # The server splits the options at spaces, and then converts a name without quotation marks to lower case.
         schema = re.sub(r"[\s\\]", r"\\\g<0>", '"' + schema.replace('"', '""') + '"')
-    return "options=" + quote(f"-csearch_path={schema}", safe="")
+    return f"-csearch_path={schema}"
 
 
 async def list_schemas(database: Database) -> tuple[str | None, Sequence[str]]:
@@ -59,4 +64,8 @@ async def list_schemas(database: Database) -> tuple[str | None, Sequence[str]]:
 
 def in_schema(database: Database, schema: str) -> Database:
     assert database.store_in is not None
-    return Database(database.store_in(schema), f"--postgres 'DSN?{option_for(schema)}'")
+    if database.separator == " ":
+        option = "options=" + re.sub(r"[\s\\']", r"\\\g<0>", _setting_for(schema))
+    else:
+        option = option_for(schema)
+    return Database(database.store_in(schema), "--postgres " + shlex.quote(f"DSN{database.separator}{option}"))

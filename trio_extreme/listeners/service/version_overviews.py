@@ -1,0 +1,50 @@
+"""The listeners in the versions of read models, for `listeners` and the page of `browse`. It changes nothing.
+
+A version that cannot be read is left out, because it may belong to another team. The callers name such schemas.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+import trio
+
+from trio_extreme.checkpoints.sql.driver_store import DriverStore
+from trio_extreme.checkpoints.sql.postgres.survey import open_survey
+from trio_extreme.checkpoints.sql.store import SqlCheckpoints
+from trio_extreme.checkpoints.version import read_model_of
+from trio_extreme.errors import CheckpointError
+from trio_extreme.listeners.service.overview import Overview, load_reports, read_overview
+
+
+class VersionOverview(NamedTuple):
+    """One schema that is named like a version."""
+
+    schema: str
+    #: Whether a replica has published its status there lately.
+    is_running: bool
+    overview: Overview
+
+
+async def load_versions(
+    store: SqlCheckpoints[Any], schemas: Sequence[str], *, with_idle: bool, seconds: float = math.inf
+) -> list[VersionOverview]:
+    """Return those versions among the schemas that can be read within this time."""
+    versions = sorted(filter(read_model_of, schemas))
+    if not versions:
+        await trio.lowlevel.checkpoint()
+        return []
+    assert isinstance(store, DriverStore)
+    found = []
+    with trio.move_on_after(seconds), suppress(CheckpointError):
+        async with open_survey(store) as session:
+            for schema in versions:
+                with suppress(CheckpointError):
+                    await session.turn_to(schema)
+                    is_running = bool(await load_reports(session))
+                    if is_running or with_idle:
+                        found.append(VersionOverview(schema, is_running, await read_overview(session)))
+    return found
