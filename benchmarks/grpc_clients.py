@@ -6,6 +6,8 @@ the faster of kurrentdbclient's two clients, the second each face with the clien
 time is that of the client's process, with all its threads. For the rows with a delay, a relay in a third process holds
 the bytes back.
 
+`--groups` measures persistent subscriptions instead, each from its first event to its last.
+
 `--compression` measures instead what gzip saves and costs. gRPC compresses each event alone.
 """
 
@@ -68,7 +70,7 @@ async def _prepare(url: str, work: Work) -> str:
         elif work.method != "append" and await conn.last_number(stream) is None:
             for _ in range(max(1, work.total // 500)):
                 await conn.append(stream, new_events(500))
-        if work.method in ("consume", "listen"):
+        if work.is_group:
             await conn.create_persistent(stream, GROUP, PersistentSettings(start_from=0))
     return stream
 
@@ -211,6 +213,7 @@ def _main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.grpc_clients", description=__doc__)
     parser.add_argument("--rounds", type=int, default=5, help="how often each client runs (default %(default)s)")
     parser.add_argument("--only", default="", metavar="TEXT", help="only the rows whose name contains this")
+    parser.add_argument("--groups", action="store_true", help="measure persistent subscriptions instead")
     parser.add_argument("--compression", action="store_true", help="measure gzip instead")
     parser.add_argument("--serve", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("--relay", type=int, help=argparse.SUPPRESS)
@@ -231,7 +234,7 @@ def _main() -> None:
             running("benchmarks.grpc_clients", f"--relay={port}") as (relay_port, _),
         ):
             url, delayed_url = (f"kurrentdb://127.0.0.1:{each}?tls=false" for each in (port, relay_port))
-            works = [work for work in WORKS if arguments.only in _name(work)]
+            works = [work for work in WORKS if work.is_group == arguments.groups and arguments.only in _name(work)]
             measured = {work: _measure(url, delayed_url, work, arguments.rounds) for work in works}
         _compare_on_trio(measured)
         print()

@@ -7,7 +7,7 @@ import json
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
@@ -47,6 +47,10 @@ class Work(NamedTuple):
     has_defaults: bool = False
 
     @property
+    def is_group(self) -> bool:
+        return self.method in ("consume", "listen")
+
+    @property
     def group_options(self) -> dict[str, Any]:
         return {} if self.has_defaults else {"in_flight": IN_FLIGHT}
 
@@ -66,10 +70,30 @@ class Times:
     @contextmanager
     def measure(self) -> Iterator[None]:
         """Time one round."""
-        clock, processor = time.perf_counter(), time.process_time()
+        self.start()
         yield
+        self.stop()
+
+    def start(self) -> None:
+        """Begin a round, or begin it again."""
+        self._began = time.perf_counter(), time.process_time()
+
+    def stop(self) -> None:
+        clock, processor = self._began
         self.clock.append(time.perf_counter() - clock)
         self.processor.append(time.process_time() - processor)
+
+
+def _measure(work: Work, times: Times) -> AbstractContextManager[None]:
+    return nullcontext() if work.is_group else times.measure()
+
+
+def _time_group(number: int, work: Work, times: Times) -> None:
+    """Time a group from its first event to its last. A service joins once, but a round would count that each time."""
+    if number == 0:
+        times.start()
+    if number == work.total - 1:
+        times.stop()
 
 
 def new_events(count: int) -> list[NewEvent]:
@@ -85,6 +109,7 @@ class _Ours:
     conn: Connection | aio.Connection
     stream: str
     work: Work
+    times: Times
 
     async def read(self) -> None:
         assert sum([event.data == DATA async for event in self.conn.read_stream(self.stream)]) == self.work.total
@@ -105,12 +130,14 @@ class _Ours:
             async for event in events:
                 assert event.data == DATA
                 await events.ack(event)
+                _time_group(event.number, self.work, self.times)
                 if event.number == self.work.total - 1:
                     break
 
     async def listen(self) -> None:
         async def handle(event: Event) -> None:
             assert event.data == DATA
+            _time_group(event.number, self.work, self.times)
             if event.number == self.work.total - 1:
                 listener.stop()
 
@@ -144,6 +171,7 @@ class _OursBlocking:
     conn: blocking.Connection
     stream: str
     work: Work
+    times: Times
 
     def read(self) -> None:
         assert sum(event.data == DATA for event in self.conn.read_stream(self.stream)) == self.work.total
@@ -164,6 +192,7 @@ class _OursBlocking:
             for event in events:
                 assert event.data == DATA
                 events.ack(event)
+                _time_group(event.number, self.work, self.times)
                 if event.number == self.work.total - 1:
                     break
 
@@ -187,6 +216,7 @@ class _Official:
     client: official.KurrentDBClient
     stream: str
     work: Work
+    times: Times
 
     def read(self) -> None:
         assert sum(event.data == DATA for event in self.client.read_stream(self.stream)) == self.work.total
@@ -207,6 +237,7 @@ class _Official:
             for event in events:
                 assert event.data == DATA
                 events.ack(event)
+                _time_group(event.stream_position, self.work, self.times)
                 if event.stream_position == self.work.total - 1:
                     break
 
@@ -232,6 +263,7 @@ class _OfficialAsyncio:
     client: official.AsyncKurrentDBClient
     stream: str
     work: Work
+    times: Times
 
     async def read(self) -> None:
         events = await self.client.read_stream(self.stream)
@@ -253,6 +285,7 @@ class _OfficialAsyncio:
             async for event in events:
                 assert event.data == DATA
                 await events.ack(event)
+                _time_group(event.stream_position, self.work, self.times)
                 if event.stream_position == self.work.total - 1:
                     break
 
@@ -276,24 +309,24 @@ class _OfficialAsyncio:
 async def _run_ours(url: str, stream: str, work: Work, times: Times) -> None:
     async with open_connection(url) as conn:
         await conn.last_number(stream)
-        with times.measure():
-            await getattr(_Ours(conn, stream, work), work.method)()
+        with _measure(work, times):
+            await getattr(_Ours(conn, stream, work, times), work.method)()
         assert work.method != "append" or await conn.last_number(stream) == work.total - 1
 
 
 async def _run_ours_asyncio(url: str, stream: str, work: Work, times: Times) -> None:
     async with aio.open_connection(url) as conn, _busy_loop(work):
         await conn.last_number(stream)
-        with times.measure():
-            await getattr(_OursAsyncio(conn, stream, work), work.method)()
+        with _measure(work, times):
+            await getattr(_OursAsyncio(conn, stream, work, times), work.method)()
         assert work.method != "append" or await conn.last_number(stream) == work.total - 1
 
 
 def _run_ours_blocking(url: str, stream: str, work: Work, times: Times) -> None:
     with blocking.open_connection(url) as conn:
         conn.last_number(stream)
-        with times.measure():
-            getattr(_OursBlocking(conn, stream, work), work.method)()
+        with _measure(work, times):
+            getattr(_OursBlocking(conn, stream, work, times), work.method)()
         assert work.method != "append" or conn.last_number(stream) == work.total - 1
 
 
@@ -317,8 +350,8 @@ async def _busy_loop(work: Work) -> AsyncIterator[None]:
 def _run_official(url: str, stream: str, work: Work, times: Times) -> None:
     with official.KurrentDBClient(url) as client:
         client.get_current_version(stream)
-        with times.measure():
-            getattr(_Official(client, stream, work), work.method)()
+        with _measure(work, times):
+            getattr(_Official(client, stream, work, times), work.method)()
         assert work.method != "append" or client.get_current_version(stream) == work.total - 1
 
 
@@ -326,8 +359,8 @@ async def _run_official_asyncio(url: str, stream: str, work: Work, times: Times)
     async with official.AsyncKurrentDBClient(url) as client, _busy_loop(work):
         await client.connect()
         await client.get_current_version(stream)
-        with times.measure():
-            await getattr(_OfficialAsyncio(client, stream, work), work.method)()
+        with _measure(work, times):
+            await getattr(_OfficialAsyncio(client, stream, work, times), work.method)()
         assert work.method != "append" or await client.get_current_version(stream) == work.total - 1
 
 

@@ -69,7 +69,7 @@ def test_a_cancelled_call_sleeps_while_its_handler_cleans_up(settings):
             try:
                 await anyio.sleep_forever()
             finally:
-                found.append(await loop_sleeps())
+                found.append(await loop_sleeps())  # noqa: ASYNC102 - no Trio
 
         async with aio.open_connection(settings) as conn:
             with anyio.CancelScope() as scope:
@@ -113,7 +113,7 @@ def test_an_idle_listener_sleeps_in_a_cancelled_scope_of_its_store(settings):
 
         @asynccontextmanager
         async def hold(self, name):
-            with anyio.CancelScope() as self.scope:
+            with anyio.CancelScope() as self.scope:  # noqa: ASYNC100 - the block waits
                 yield
 
     async def main():
@@ -137,7 +137,7 @@ async def test_repeated_cancellations_of_asyncio_wait_for_the_handler(settings, 
         finally:
             for _ in range(4):
                 task.cancel()
-                await asyncio.sleep(0.001)
+                await asyncio.sleep(0.001)  # noqa: ASYNC102 - no Trio
             log.append("cleaned up")
 
     log = []
