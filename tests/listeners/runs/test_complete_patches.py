@@ -1,6 +1,5 @@
 """A patch handles all events up to the checkpoint, or raises, and no event that arrives meanwhile is lost."""
 
-from contextlib import asynccontextmanager
 from datetime import timedelta
 
 import pytest
@@ -12,6 +11,7 @@ from tests.sessions.steps import always_both_protocols
 from tests.support.database_clock import jumping_between_statements
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
+from tests.support.load_balancer import behind_load_balancer
 from tests.support.postgres import query
 from trio_extreme import (
     ALL,
@@ -37,36 +37,6 @@ async def node(version, autojump_clock):
     """A node whose events expire by the mock clock."""
     async with open_node(port=None, version=version, now=lambda: 1e9 + trio.current_time()) as opened:
         yield opened
-
-
-class LoadBalancer:
-    """One address, behind which the leader is replaced by a follower."""
-
-    def __init__(self, cluster, leader):
-        self._cluster = cluster
-        self._leader = leader
-        self._follower = cluster.replicas[0]
-        self._target = leader
-
-    async def connect(self, host, _port):
-        return await self._target.connect(host, self._target.settings.port)
-
-    def switch(self):
-        self._target = self._follower
-        self._leader.faults.kill_connections()
-
-    async def lag(self, seconds):
-        await trio.sleep(2)
-        self._cluster.lag(self._follower, seconds)
-
-
-@asynccontextmanager
-async def behind_load_balancer(version):
-    async with open_cluster(3, port=None, version=version) as cluster:
-        leader = await cluster.wait_for_master()
-        balancer = LoadBalancer(cluster, leader)
-        async with open_connection(leader.settings, connect=balancer.connect) as conn:
-            yield conn, balancer
 
 
 async def check_moving_patch(version, model, *, atomic, catches_up, **options):

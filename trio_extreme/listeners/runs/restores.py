@@ -1,0 +1,252 @@
+"""Notices that a running listener skips events because its server was restored or reset, and keeps that in the status.
+
+Each `Runner` has one `RestoreWatch`, which sees what its subscriptions deliver before any handler does.
+
+Rule 1: a checkpoint that a subscription does not check itself is checked once for each server, before any later event.
+Rule 2: if the log grows past a checkpoint that was past its end, events were skipped. If the original server returns
+instead, none were. After a reconnect, only the time of the event at the checkpoint tells these apart.
+Rule 3: skipped events stay in the status until the stored checkpoint goes back, or the listener is started again.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime
+from typing import Any, NamedTuple
+
+import trio
+
+from trio_extreme.engine.background import background_check
+from trio_extreme.errors import CheckpointBeyondEnd, CheckpointError, ServerError
+from trio_extreme.listeners.failures.retry_logging import Outage
+from trio_extreme.listeners.progress import is_before
+from trio_extreme.listeners.runs.other_logs import (
+    REMEDY,
+    find_ahead,
+    furthest_of,
+    is_rejected,
+    needs_read,
+    other_log_error,
+    read_last_covered,
+)
+from trio_extreme.listeners.runs.source import Source
+from trio_extreme.model.notices import AheadOfServer, Notice, Reconnected
+from trio_extreme.model.values import Position
+from trio_extreme.operations.reading import is_unreadable_position
+
+logger = logging.getLogger("trio_extreme.listeners")
+
+_POLL_INTERVAL = 1.0
+
+_AHEAD = "skips new events, because its checkpoint is past the server's end"
+_OVERTAKEN = "has skipped events, because its checkpoint was past the server's end"
+_OF_OTHER_LOG = "has skipped events, because its checkpoint belonged to another log"
+_TO_STOP = "To stop instead, pass on_ahead='raise'"
+
+
+class _Ahead(NamedTuple):
+    """A checkpoint that was past the end of a server at some time."""
+
+    checkpoint: Any
+    end: Any
+    server: int
+    time: datetime
+
+
+class RestoreWatch:
+    """Watches one listener. `stored` returns the last known checkpoints in its store, one for each partition."""
+
+    def __init__(
+        self, source: Source, who: str, note_error: Callable[[Exception], None], stored: Callable[[], Sequence[Any]]
+    ) -> None:
+        self._source = source
+        self._who = who
+        self._note_error = note_error
+        self._stored = stored
+        self._checking = trio.Lock()
+        self._has_problem = trio.lowlevel.ParkingLot()
+        # True after a subscription has started or reconnected, so that the server may be a new one.
+        self._is_due = False
+        self.clear()
+
+    def clear(self) -> None:
+        """Forget all findings, at the start of a run and after a rebuild."""
+        self._ahead: _Ahead | None = None
+        self._skipped: str | None = None
+        # The lowest stored checkpoint at the time of the last finding.
+        self._floor: Any = None
+        self._checked_server: int | None = None
+        # The checkpoint that has yet to be read on that server, whose log was too short.
+        self._unread: Position | None = None
+        # With an index, the checkpoint of the last received event. The stored one can trail it.
+        self._received: Any = None
+
+    @property
+    def is_ahead(self) -> bool:
+        """True while the checkpoint is past the server's end, so that the lag is unknown."""
+        return self._ahead is not None
+
+    @property
+    def problem(self) -> str | None:
+        """The finding, for the status. Any thread may read it."""
+        return _AHEAD if self.is_ahead else self._skipped
+
+    @property
+    def has_checked(self) -> bool:
+        """True if rule 1 is fulfilled for the current server."""
+        return self._checked_server == self._source.server and self._unread is None
+
+    def note_subscribed(self, after: Any) -> None:
+        self._clear_if_rebuilt()
+        if (ahead := self._ahead) is not None:
+            furthest = furthest_of(self._source, [after, *self._stored()])
+            if furthest is None or not is_before(ahead.end, furthest):
+                # Only the previous subscription had come so far, so this one delivers the new events.
+                self._ahead = None
+        if self._unread is not None:
+            # A rebuild may have replaced that checkpoint.
+            self._checked_server = None
+        self._received = after
+        self._is_due = True
+
+    def needs_check(self, items: Sequence[Any]) -> bool:
+        """Note some events or a notice. Return whether `check` must see them before they are handled."""
+        first = items[0]
+        if type(first) is AheadOfServer:
+            self._note_ahead(first)
+        elif type(first) is Reconnected:
+            # The check waits for the next item, which may be `AheadOfServer`.
+            self._is_due = True
+        elif self._is_due or self._ahead is not None:
+            return True
+        elif self._source.may_use_index:
+            self._note_received(items)
+        return False
+
+    async def check(self, items: Sequence[Any]) -> None:
+        """Apply rules 1 and 2. It waits for the server, and raises `CheckpointError` with `on_ahead="raise"`."""
+        async with self._checking:
+            await self._follow_up(is_subscribed=True)
+            if self._is_due and self.problem is None:
+                await Outage(self._who, "the server").retry(self._check_server)
+            self._is_due = self.problem is None and not self.has_checked
+            if self._source.may_use_index:
+                self._note_received(items)
+
+    async def watch(self) -> None:
+        """Keep a finding up to date, for ever. A listener that is filtered, paused or on standby receives nothing."""
+        while True:
+            if self.problem is None:
+                await self._has_problem.park()
+            await trio.sleep(_POLL_INTERVAL)
+            self._clear_if_rebuilt()
+            if self._source.has_server:
+                await self._follow_up(is_subscribed=False)
+
+    def _note_received(self, items: Sequence[Any]) -> None:
+        if not isinstance(last := items[-1], Notice):
+            self._received = last.checkpoint
+
+    # --- rule 1
+
+    async def _check_server(self) -> None:
+        source = self._source
+        server = source.server
+        if server != self._checked_server:
+            stored = self._stored()
+            furthest = furthest_of(source, [self._received, *stored])
+            if len(set(stored)) > 1 and (ahead := await find_ahead(source, furthest)) is not None:
+                self._report_partition_ahead(ahead)
+                return
+            self._unread = furthest if needs_read(source, stored) else None
+            self._checked_server = server
+        if (checkpoint := self._unread) is None:
+            return
+        is_of_other_log = await is_rejected(source, checkpoint)
+        # A rebuild may have cleared the checkpoint meanwhile.
+        if is_of_other_log is not None and checkpoint == self._unread:
+            if is_of_other_log:
+                self._report_other_log(checkpoint)
+            self._unread = None
+
+    def _report_partition_ahead(self, ahead: AheadOfServer) -> None:
+        error = CheckpointBeyondEnd(self._who, ahead.ours, ahead.servers_last)
+        if self._source.raises_if_ahead:
+            raise error
+        logger.warning("%s. Some partitions will skip new events. %s. %s", error, REMEDY, _TO_STOP)
+        self._note_ahead(ahead)
+
+    def _report_other_log(self, checkpoint: Position) -> None:
+        error = other_log_error(self._who, checkpoint)
+        if self._source.raises_if_ahead:
+            raise error
+        logger.warning("%s. %s", error, _TO_STOP)
+        self._skipped = _OF_OTHER_LOG
+        self._note_finding(error)
+
+    # --- rule 2
+
+    def _note_ahead(self, ahead: AheadOfServer) -> None:
+        self._ahead = _Ahead(ahead.ours, ahead.servers_last, self._source.server, datetime.now(UTC))
+        self._note_finding(CheckpointBeyondEnd(self._who, ahead.ours, ahead.servers_last))
+
+    async def _follow_up(self, *, is_subscribed: bool) -> None:
+        """Find out whether the checkpoint is still past the end. After an error, `watch` tries again."""
+        if (ahead := self._ahead) is None:
+            return
+        with background_check("a checkpoint past the end"):
+            has_skipped = await self._has_skipped(ahead, is_subscribed=is_subscribed)
+            if has_skipped is not None and self._ahead is ahead:
+                if has_skipped and self._skipped is None:
+                    self._report_overtaken(ahead)
+                self._ahead = None
+
+    async def _has_skipped(self, ahead: _Ahead, *, is_subscribed: bool) -> bool | None:
+        """Return whether new events have filled the log up to the checkpoint, or None if that is still open."""
+        source = self._source
+        if is_before(await source.read_end(), ahead.checkpoint):
+            return None
+        if ahead.checkpoint == source.rebuilt:
+            return False
+        try:
+            event = await read_last_covered(source, ahead.checkpoint)
+        except ServerError as error:
+            if is_unreadable_position(error):
+                return True
+            raise
+        if event is not None and not is_before(ahead.end, event.checkpoint):
+            # The checkpoint was the end of the log as TCP reports it, which lies after the last event.
+            return False
+        if event is not None and (event.link or event).created >= ahead.time:
+            return True
+        is_same_server = source.server == ahead.server
+        # Behind a proxy, a read can reach another server before the connection notices that.
+        return None if is_same_server and not is_subscribed else is_same_server
+
+    def _report_overtaken(self, ahead: _Ahead) -> None:
+        since = "" if ahead.end is None else f" after {ahead.end}"
+        error = CheckpointError(
+            f"{self._who} has skipped the new events{since} up to its checkpoint {ahead.checkpoint}, which was past "
+            f"the server's end. {REMEDY}"
+        )
+        logger.error("%s", error)
+        self._skipped = _OVERTAKEN
+        self._note_finding(error)
+
+    # --- rule 3
+
+    def _note_finding(self, error: CheckpointError) -> None:
+        self._floor = min(self._stored(), default=None)
+        self._note_error(error)
+        self._has_problem.unpark()
+
+    def _clear_if_rebuilt(self) -> None:
+        if self.problem is None:
+            return
+        lowest = min(self._stored(), default=None)
+        if self._floor in (None, self._source.rebuilt):
+            # No rebuild goes back further than that, so a later checkpoint has to show it.
+            self._floor = lowest
+        elif is_before(lowest, self._floor):
+            self.clear()
