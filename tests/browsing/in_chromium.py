@@ -459,13 +459,14 @@ def test_listeners_link_to_their_failing_events(page, tmp_path, width):
 
 
 @pytest.mark.parametrize("width", [1280, 375])
-def test_a_failing_version_is_shown_beside_a_healthy_mailer(page, dsn, tmp_path, width):
+def test_a_failing_version_is_shown_beside_a_healthy_mailer(page, dsn, tmp_path, request, width):
     page.set_viewport_size({"width": width, "height": 720})
     with running() as node, blocking.open_connection(node.admin_url) as conn:
         shop = Shop(conn, dsn)
         shop.order()
         shop.build(number="20270101_0800")
         catch_up(shop.listener(shop.store_in(MARKUP)))
+        request.addfinalizer(lambda: shop.query(f'DROP SCHEMA "{MARKUP}" CASCADE'))
         mailer = shop.listener(shop.store_in("public"), name="mailer")
         reports = shop.listener(shop.store(number="20270104_0930"), fail_to_add, on_error=DeadLetter())
         others = f"Not shown: the listeners in {MARKUP}, reports_v20270101_0800."

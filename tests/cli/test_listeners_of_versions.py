@@ -135,6 +135,7 @@ def test_the_page_shows_running_versions_and_names_the_other_schemas(show_page, 
     assert rows == [*[(name, None, 0) for name in mailers], ("reports", "reports_v2", 2), ("reports", "reports_v3", 0)]
     assert [each["version"] for each in shown["failed"]] == ["reports_v2"] * 2
     assert shown["others"] == ["reports_v1", "tenant"]
+    assert show_page(f"{dsn}?options=-csearch_path%3Dtenant")["partitions"][0]["listener"] == "reports"
 
 
 def test_a_locked_or_forbidden_version_does_not_hide_the_others(show_page, shop, dsn, add_role):
@@ -142,9 +143,8 @@ def test_a_locked_or_forbidden_version_does_not_hide_the_others(show_page, shop,
     shop.build(number="1")
     shop.query("ALTER DEFAULT PRIVILEGES GRANT USAGE ON SCHEMAS TO monitor")
     shop.query("ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO monitor")
-    shop.build(number="2")
-    with shop.replica(number="3"), psycopg.connect(dsn) as other:
-        other.execute("LOCK reports_v2.trio_extreme_checkpoints")
+    with shop.replica(number="2"), shop.replica(number="3"), psycopg.connect(dsn) as other:
+        other.execute("LOCK reports_v3.trio_extreme_checkpoints")
         shown = show_page(monitor)
-    assert [each["version"] for each in shown["partitions"]] == ["reports_v3"]
-    assert shown["others"] == ["reports_v1", "reports_v2"]
+    assert [each["version"] for each in shown["partitions"]] == ["reports_v2"]
+    assert shown["others"] == ["reports_v1", "reports_v3"]

@@ -38,6 +38,9 @@ async def load_versions(
         await trio.lowlevel.checkpoint()
         return []
     assert isinstance(store, DriverStore)
+    # If time runs out, the previous versions of one read model must not have hidden the latest of another.
+    latest = {read_model_of(schema): schema for schema in versions}.values()
+    versions.sort(key=lambda schema: schema not in latest)
     found = []
     with trio.move_on_after(seconds), suppress(CheckpointError):
         async with open_survey(store) as session:
@@ -47,4 +50,4 @@ async def load_versions(
                     is_running = bool(await load_reports(session))
                     if is_running or with_idle:
                         found.append(VersionOverview(schema, is_running, await read_overview(session)))
-    return found
+    return sorted(found, key=lambda version: version.schema)

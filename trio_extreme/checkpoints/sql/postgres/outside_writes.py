@@ -1,7 +1,7 @@
 """Warns if the handlers of a new version write to a table that all versions share. Sessions call it before a commit.
 
 A transaction holds a lock on each table that it has written to, even through a trigger or a view. Reading `pg_locks` is
-expensive, so only a listener's first transactions are checked. All methods block.
+expensive, so only a listener's first transactions are checked.
 """
 
 from __future__ import annotations
@@ -15,9 +15,6 @@ logger = logging.getLogger("trio_extreme.listeners")
 
 _CHECKED_TRANSACTIONS = 100
 
-_MAY_READ_LOCKS = """
-    SELECT 1 WHERE has_table_privilege('pg_locks', 'SELECT') AND has_function_privilege('pg_lock_status()', 'EXECUTE')
-"""
 # A partition or an inheriting table counts as its parent. An extension can have tables for its own bookkeeping.
 _WRITTEN_OUTSIDE = """
     SELECT concat(CAST(relnamespace AS regnamespace), '.', quote_ident(relname))
@@ -37,13 +34,12 @@ class OutsideWrites:
         self._reported: set[str] = set()
         self._lock = threading.Lock()
 
-    def start(self, connection: Connection) -> None:
-        """Ask for the next transactions to be checked, unless the query would make them fail."""
-        if connection.fetch(_MAY_READ_LOCKS):
-            self.checks_left = _CHECKED_TRANSACTIONS
+    def start(self) -> None:
+        """Ask for the next transactions to be checked."""
+        self.checks_left = _CHECKED_TRANSACTIONS
 
     def check(self, connection: Connection, schema: str, listener: str) -> None:
-        """Report the tables outside the schema to which the open transaction has written, each of them once."""
+        """Report the tables outside the schema to which the open transaction has written, each once. It blocks."""
         written = {table for (table,) in connection.fetch(_WRITTEN_OUTSIDE, schema)}
         with self._lock:
             self.checks_left -= 1

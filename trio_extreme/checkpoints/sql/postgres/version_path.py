@@ -14,14 +14,19 @@ from trio_extreme.checkpoints.drivers.base import Connection
 from trio_extreme.checkpoints.sql.postgres import tables
 from trio_extreme.checkpoints.version import ReadModelVersion
 
-# `public` can be empty in development, and have tables in production.
+# `public` can be empty in development, and have tables in production. The user's views count as tables, because
+# `DROP VIEW IF EXISTS` in a new version would find them.
 _ADD_EXTENSIONS = """
     SELECT set_config('search_path', concat_ws(
         ', ', nullif(current_setting('search_path'), ''), string_agg(quote_ident(nspname), ', ' ORDER BY nspname)
     ), false)
     FROM pg_namespace WHERE oid IN (SELECT extnamespace FROM pg_extension) AND has_schema_privilege(oid, 'USAGE')
         AND nspname NOT IN ('public', %s) AND nspname <> ALL (current_schemas(true))
-        AND NOT EXISTS (SELECT FROM pg_class WHERE relnamespace = pg_namespace.oid AND relkind IN ('r', 'p', 'f'))
+        AND oid NOT IN (SELECT relnamespace FROM pg_class WHERE relkind IN ('r', 'p', 'f'))
+        AND oid NOT IN (
+            SELECT relnamespace FROM pg_class WHERE relkind IN ('v', 'm')
+                AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (pg_class.tableoid, oid, 'e'))
+        )
 """
 _HIDDEN_CITEXT = """
     WITH RECURSIVE hidden AS (
