@@ -32,6 +32,7 @@ from trio_extreme import (
     PostgresCheckpoints,
     ServerError,
     SqliteCheckpoints,
+    open_connection,
     run_listeners,
 )
 from trio_extreme.checkpoints import DatabaseUnavailable
@@ -174,6 +175,23 @@ async def test_nothing_was_skipped_if_the_original_server_returns(servers, repli
         await servers.switch(servers.original)
         await listener.reached(await servers.conn.append("people", new_events(1)))
         assert (problem_of(service), alarms(caplog), model.rows()) == (None, ["WARNING"], [0, 1, 2, 3, 4])
+
+
+@pytest.mark.parametrize("version", ["26.1"])
+async def test_a_proxy_can_send_reads_to_the_original_server_before_the_subscription(servers, seen, store, caplog):
+    proxy = servers.restored.faults.proxy()
+    await store.store("people", "3@people")
+    async with (
+        open_connection(servers.restored.settings, connect=proxy.connect) as conn,
+        run_listeners(listen(conn, seen, checkpoints=store)) as service,
+    ):
+        await trio.sleep(1)
+        proxy.switch(servers.original)
+        await trio.sleep(3)
+        servers.restored.faults.kill()
+        await servers.conn.append("people", new_events(1))
+        assert await seen.wait_for(1) == [4]
+        assert (problem_of(service), alarms(caplog)) == (None, ["WARNING"])
 
 
 async def test_nothing_was_skipped_if_the_stored_checkpoint_is_in_the_backup(servers, seen, store, caplog):
