@@ -139,7 +139,7 @@ class AlchemyOrders:
 
 @cache
 def _django_models():
-    from django.db import models  # noqa: PLC0415 - the README's tests do not install it
+    from django.db import models  # noqa: PLC0415 - only its tests should load it
 
     def model(name, table, **fields):
         meta = type("Meta", (), {"app_label": "orders", "db_table": table})

@@ -95,7 +95,7 @@ class ThroughAlchemy:
 
 class ThroughDjango:
     def __init__(self, driver, address):
-        from django.db import connections  # noqa: PLC0415 - the README's tests do not install it
+        from django.db import connections  # noqa: PLC0415 - only its tests should load it
 
         self.model, self._db = DjangoOrders(), connections[driver.alias(address)]
         self.store = DjangoCheckpoints(self._db.alias)

@@ -337,7 +337,7 @@ def test_the_authorizer_of_an_sqlite_engine_stays(driver, start, shop, archive):
 @each_driver(["django"])
 @pytest.mark.parametrize("is_kept", [False, True])
 def test_a_django_connection_from_before_the_run_is_reported_once(driver, start, shop, dsn, *, is_kept, caplog):
-    from django.db import connections, transaction  # noqa: PLC0415 - the README's tests do not install it
+    from django.db import connections, transaction  # noqa: PLC0415 - only its tests should load it
 
     async def handle(event, db):
         if event.number == 0:

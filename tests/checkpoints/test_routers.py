@@ -22,7 +22,7 @@ with_django = each_driver(["django"])
 
 @cache
 def sales_model():
-    from django.db import models  # noqa: PLC0415 - the README's tests do not install it
+    from django.db import models  # noqa: PLC0415 - only its tests should load it
 
     class Sales(models.Model):  # noqa: DJ008 - nothing prints it
         id = models.IntegerField(primary_key=True)

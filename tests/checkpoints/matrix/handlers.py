@@ -257,7 +257,7 @@ async def opens_a_second_session(call):
 
 
 def insert_with_django(call):
-    from django.db import connections  # noqa: PLC0415 - the README's tests do not install it
+    from django.db import connections  # noqa: PLC0415 - only its tests should load it
 
     # As a model finds its connection.
     with connections[call.store.alias].cursor() as cursor:
