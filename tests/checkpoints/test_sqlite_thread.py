@@ -375,8 +375,9 @@ def test_a_real_ctrl_c_while_the_thread_starts(shop, method, press_ctrl_c, monke
     assert take_notes(shop) == (0, [])
 
 
-def leave_running(db, sql, function, monkeypatch):
-    """Interrupt a statement, and also the wait for its end. The statement then calls a function for its parameter."""
+@contextmanager
+def leaving(function, monkeypatch):
+    """Yield a function that interrupts a statement and the wait for its end, and then calls the given function."""
 
     def interrupt():
         signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
@@ -387,7 +388,7 @@ def leave_running(db, sql, function, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(Call, "interrupt", raising(Alarm))
         with pytest.raises(Alarm):
-            db.execute(sql, [Computed(interrupt)])
+            yield interrupt
     has_left.set()
 
 
@@ -402,7 +403,8 @@ async def test_the_commit_waits_for_the_error_of_a_statement_that_two_signals_ha
     async def handle(db):
         db.execute("PRAGMA max_page_count = 20")
         # With several rows and a constraint, SQLite rolls back only the statement.
-        leave_running(db, "INSERT INTO seen VALUES (0), (zeroblob(?))", size, monkeypatch)
+        with leaving(size, monkeypatch) as interrupt:
+            db.execute("INSERT INTO seen VALUES (0), (zeroblob(?))", [Computed(interrupt)])
 
     with pytest.raises(CheckpointError, match="full"):
         await run_once(shop, handle)
@@ -411,19 +413,27 @@ async def test_the_commit_waits_for_the_error_of_a_statement_that_two_signals_ha
 
 @needs_signals
 @pytest.mark.usefixtures("press_ctrl_c")
+@pytest.mark.parametrize("moment", ["BEGIN", "INSERT INTO notes"])
 @in_main_thread
-async def test_a_statement_that_outlives_its_listener_unlocks_the_file_at_its_end(shop, monkeypatch):
-    async def handle(db):
-        leave_running(db, shop.note, lambda: has_ended.wait(PATIENCE), monkeypatch)
+async def test_a_statement_that_outlives_its_listener_unlocks_the_file_at_its_end(shop, moment, monkeypatch):
+    async def handle(event, db):
+        if event.number == 0:
+            connections.append(db.run(lambda connection: connection))
+            return
+        with leaving(lambda: has_ended.wait(PATIENCE), monkeypatch) as interrupt:
+            connections[0].set_trace_callback(lambda sql: sql.startswith(moment) and interrupt())
+            db.execute(shop.note, ["late"])
         raise KeyboardInterrupt
 
+    connections = []
     has_ended = threading.Event()
     monkeypatch.setattr("trio_extreme.checkpoints.sql.session.CLEANUP_TIME", 0.05)
     monkeypatch.setattr("trio_extreme.checkpoints.sqlite.CLEANUP_TIME", 0.05)
     with pytest.raises(KeyboardInterrupt):
-        await run_once(shop, handle)
+        await shop.run_to_end(2, handle)
     has_ended.set()
-    assert take_notes(shop) == (0, [])
+    wait_until(lambda: not statement_threads())
+    assert take_notes(shop) == (1, [])
 
 
 async def test_a_loan_lasts_while_its_thread_works_and_a_late_thread_does_nothing():
