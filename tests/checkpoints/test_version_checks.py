@@ -15,7 +15,6 @@ from tests.support.helpers import new_events
 from tests.support.versions import SETUP, add_role, catch_up, shop
 from trio_extreme import (
     CheckpointError,
-    DeadLetter,
     Handlers,
     InvalidArgument,
     Listener,
@@ -339,14 +338,14 @@ def test_outside_reads_locks_and_undone_writes_are_quiet(shop, warnings):
     assert (shop.count("reports_v1"), warnings()) == ({"tea": 2}, [])
 
 
-def test_a_swallowed_error_in_a_new_version_is_still_a_dead_letter(shop):
+def test_a_swallowed_error_in_a_new_version_is_still_explained(shop):
     def handle(event, db):
         with pytest.raises(psycopg.DataError):
             db.execute("SELECT 1 / 0")
 
     shop.order()
-    catch_up(listener := shop.listener(handle=handle, on_error=DeadLetter()))
-    assert len(listener.dead_letters()) == 1
+    with pytest.raises(CheckpointError, match="returned after a statement had failed"), blocking.fail_after(60):
+        shop.listener(handle=handle).run()
 
 
 # --- a setup that changes, or runs again
