@@ -199,6 +199,7 @@ async def test_the_end_of_an_answer_is_read_although_tls_has_taken_it_from_the_s
         async with transactions(f"{proxy.dsn}?sslmode=require") as begin, begin(0) as db:
             db.defer(SELL, ["x" * padding])
             # An incomplete row leaves libpq's buffer too little room for the second record.
+            # The libpq of psycopg 3.2.3 then leaves the rest with TLS.
             db.defer("SELECT repeat('x', 6400) FROM generate_series(1, 5)")
     assert len(query(dsn, SALES)) == 1
 
@@ -315,7 +316,7 @@ async def test_a_statement_that_an_operator_cancels_during_the_login_keeps_the_f
 
     with relaying(dsn) as relay:
         store = PostgresCheckpoints(relay.dsn, setup=SETUP, timeout=600)
-        with psycopg.connect(dsn) as operator:
+        with psycopg.connect(dsn) as operator, trio.fail_after(60):
             operator.execute("LOCK pg_prepared_statements")
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(cancel)
