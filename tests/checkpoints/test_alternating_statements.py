@@ -5,15 +5,12 @@ from decimal import Decimal
 import psycopg
 import pytest
 
+from tests.checkpoints.deferring import OwnCursor
 from tests.checkpoints.own_stores import in_shops, shop
 
 __all__ = ["shop"]
 
 in_postgres = in_shops(["trio"], ["postgres"])
-
-
-class OwnCursor(psycopg.Cursor):
-    """With a program's own class of cursors, long queues need cursors too."""
 
 
 each_cursor = pytest.mark.parametrize("cursor", [psycopg.Cursor, OwnCursor])

@@ -17,9 +17,8 @@ from psycopg.adapt import Dumper
 from psycopg.sql import SQL, Literal
 from psycopg.types.json import Jsonb
 
+from tests.checkpoints.deferring import OwnCursor, log_failure
 from tests.checkpoints.own_stores import in_shops, shop
-from tests.checkpoints.test_alternating_statements import OwnCursor
-from tests.checkpoints.test_defer_origins import log_failure
 from tests.support.postgres import query
 from trio_extreme import PostgresCheckpoints, Skip
 

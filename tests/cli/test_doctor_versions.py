@@ -6,7 +6,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 import trio
 
-from tests.cli.test_unseen_listeners import add_table, fail, warnings_of
+from tests.cli.diagnosing import add_table, fail, warnings_of
 from tests.faces.using import wait_until
 from tests.support.postgres import PASSWORD, dsn, postgres, query
 from trio_extreme import DeadLetter, NewEvent, PostgresCheckpoints, blocking

@@ -1,6 +1,5 @@
 """`doctor` and `listeners` say what they cannot see: other schemas, and dead letters that the role may not read."""
 
-import json
 import re
 
 import pytest
@@ -8,6 +7,7 @@ import trio
 from psycopg.sql import SQL, Identifier
 
 from tests.browsing.test_page import view
+from tests.cli.diagnosing import add_table, fail, warnings_of
 from tests.cli.shell import run_on_terminal
 from tests.faces.using import wait_until
 from tests.support.postgres import PASSWORD, dsn, postgres, query
@@ -28,28 +28,12 @@ def _quick(monkeypatch):
     monkeypatch.setattr("trio_extreme.cli.health._BETWEEN_LOOKS", 0)
 
 
-def fail(event, db):
-    raise KeyError
-
-
 def leave_dead_letter(server, store):
     server.append("loans", NewEvent("Lent"))
     with blocking.open_connection(server.admin_url) as conn:
         listener = blocking.Listener(conn, "loans", fail, checkpoints=store, name="board", on_error=DeadLetter())
         with blocking.run_listeners(listener) as running:
             running.settle()
-
-
-def add_table(dsn, schema):
-    query(
-        dsn,
-        f"CREATE SCHEMA IF NOT EXISTS {schema}; " + POSTGRES.create.format(table=f"{schema}.trio_extreme_checkpoints"),
-    )
-
-
-def warnings_of(result):
-    lines = map(json.loads, result.lines)
-    return [line["says"].partition("; ")[0] for line in lines if line["result"] == "warning"]
 
 
 # --- other schemas

@@ -10,7 +10,7 @@ import pytest
 
 from tests.cli.shell import run
 from tests.documents.pages import read_page
-from tests.documents.test_versions import _environment, release
+from tests.documents.releasing import _environment, release
 from tests.documents.upgrade_steps import code_in_step
 from tests.documents.versioned import FORMER_DJANGO, block_with, edited
 from tests.faces.using import wait_until

@@ -4,12 +4,9 @@ import asyncio
 import re
 import shlex
 import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, asynccontextmanager
-from itertools import count
 from pathlib import Path
-from types import ModuleType
 
 import pytest
 import trio
@@ -17,6 +14,7 @@ import trio
 from tests.checkpoints.models import SqliteModel
 from tests.cli import shell
 from tests.documents.pages import find_page
+from tests.documents.releasing import UPPER_CASE, _environment, drop, load, release, run
 from tests.documents.test_examples import examples_of
 from tests.documents.versioned import (
     DJANGO,
@@ -24,49 +22,27 @@ from tests.documents.versioned import (
     PSYCOPG,
     SQLALCHEMY,
     STORE,
-    Release,
     block_with,
     detail_with,
     edited,
     run_command,
 )
-from tests.examples.processes import TIMEOUT
 from tests.faces.using import wait_until
 from tests.support.postgres import dsn, find_programs, pgbouncer, postgres, query
 from tests.support.versions import ITEMS, add_role, shop
 from trio_extreme import NewEvent, blocking
 from trio_extreme.testing import serve_event_store
 
-__all__ = ["add_role", "dsn", "pgbouncer", "postgres", "shop"]
+__all__ = ["_environment", "add_role", "dsn", "pgbouncer", "postgres", "release", "shop"]
 
 pytestmark = pytest.mark.postgres
 
-UPPER_CASE = ('["item"]', '["item"].upper()')
 TYPO = ('["item"]', '["iten"]')
 HANGING = ("    db.defer(", "    await __import__('asyncio').Event().wait()\n    db.defer(")
-NO_LOGGING = ("logging.basicConfig(level=logging.INFO)", "")
 NO_GRACE = ("start_timeout=30", "start_timeout=30, grace=0")
 ASYNCPG = ("postgresql+psycopg", "postgresql+asyncpg")
 
 (CONFTEST,) = [source for kind, source, _ in examples_of(find_page("asyncio")) if kind == "conftest"]
-
-
-@pytest.fixture(autouse=True)
-def _environment(monkeypatch, event_store_server, dsn, tmp_path):
-    monkeypatch.setenv("TRIO_EXTREME_URL", event_store_server.connection_string)
-    monkeypatch.setenv("DATABASE_URL", dsn)
-    monkeypatch.chdir(tmp_path)
-
-
-@pytest.fixture
-def release(tmp_path, dsn):
-    """A function that saves a release of a service."""
-    folders = (tmp_path / f"release{number}" for number in count())
-    return lambda *args, dsn=dsn, **options: Release(next(folders), *args, dsn=dsn, **options)
-
-
-def drop(dsn, *schemas):
-    return shell.run("versions drop --yes --postgres", dsn, *schemas)
 
 
 # --- in processes of their own
@@ -217,27 +193,12 @@ def test_only_without_a_constraint_can_a_customer_of_an_idle_version_be_deleted(
 # --- in this process
 
 
-def load(number, *changes, files=PSYCOPG):
-    """Return the module `web` of a release."""
-    sources = edited("\0".join(files.values()), (NUMBER, number), NO_LOGGING, *changes).split("\0")
-    with pytest.MonkeyPatch.context() as patch:
-        for name, source in zip(files, sources, strict=True):
-            module = ModuleType(name.removesuffix(".py"))
-            patch.setitem(sys.modules, module.__name__, module)
-            exec(source, vars(module))  # noqa: S102 - our own guide
-    return module
-
-
 @asynccontextmanager
 async def replica(number, *changes, **options):
     """Yield a release at the moment when it would begin to serve."""
     web = load(number, *changes, **options)
     async with web.lifespan(web.app):
         yield web
-
-
-def run(coroutine):
-    return asyncio.run(asyncio.wait_for(coroutine, TIMEOUT))
 
 
 def test_a_new_column_is_filled_while_the_old_version_serves(shop):

@@ -7,28 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.faces.using import rest_of_group, write
+from tests.faces.using import NEVER_CLOSES, rest_of_group, write
 from tests.support.systems import needs_fork, needs_proc, needs_signals
 
 pytestmark = pytest.mark.slow
 
 SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 6))]
-NEVER_CLOSES = """
-import asyncio, sys
-from trio_extreme import aio, blocking
-
-url = sys.argv[2]
-conn, admin, other = blocking.open_connection(url), blocking.open_admin(url), aio.open_connection(url)
-admin.users()
-asyncio.run(other.ping())
-
-def follow():
-    with blocking.open_connection(url) as own, own.subscribe_persistent("people", "group", auto_ack=True) as events:
-        yield from events
-
-generator = follow()
-next(generator), next(generator)
-"""
 
 
 @pytest.fixture

@@ -20,6 +20,23 @@ PATIENCE = 30
 DEADLINE = 75
 """Seconds for a whole test. With `PATIENCE` for its fixtures, it fails before `faulthandler_timeout` ends the run."""
 
+NEVER_CLOSES = """
+import asyncio, sys
+from trio_extreme import aio, blocking
+
+url = sys.argv[2]
+conn, admin, other = blocking.open_connection(url), blocking.open_admin(url), aio.open_connection(url)
+admin.users()
+asyncio.run(other.ping())
+
+def follow():
+    with blocking.open_connection(url) as own, own.subscribe_persistent("people", "group", auto_ack=True) as events:
+        yield from events
+
+generator = follow()
+next(generator), next(generator)
+"""
+
 
 class Aio:
     """The face for asyncio. A test awaits each call through `do`, and passes its functions through `function`."""

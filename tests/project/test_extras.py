@@ -5,6 +5,8 @@ import sys
 
 import pytest
 
+from tests.project.extras import USES
+
 PACKAGES_OF_EXTRAS = {"click", "h2", "hpack", "opentelemetry", "psycopg", "pydantic", "quickjs", "rich"}
 
 PLAIN_PROGRAM = """
@@ -59,18 +61,6 @@ def test_admin_and_the_stores_in_files_are_loaded_when_they_are_used():
     )
     ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert ran.stdout.splitlines() == ["", "Admin FileCheckpoints SqliteTransaction"]
-
-
-USES = {
-    "click": "from trio_extreme.cli import main; main(['--version'])",
-    "django": "from trio_extreme.checkpoints.django import DjangoCheckpoints; DjangoCheckpoints()",
-    "hpack": "import trio_extreme.grpc.transport",
-    "opentelemetry": "import trio_extreme.telemetry",
-    "psycopg": "from trio_extreme import PostgresCheckpoints; PostgresCheckpoints('')",
-    "pydantic": "import dataclasses, trio_extreme; trio_extreme.NewEvent.of(dataclasses.make_dataclass('Born', [])())",
-    "rich": "from trio_extreme.cli import main; main([])",
-    "sqlalchemy": "from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints; SqlAlchemyCheckpoints(None)",
-}
 
 
 def errors_of(program, folder):

@@ -8,7 +8,7 @@ import pytest
 from tests.checkpoints.pools import REFUSAL, sessions
 from tests.faces.using import in_face
 from tests.support.postgres import dsn, pgbouncer, postgres, query
-from tests.testing.test_scratch_db import CATALOG, COPIES, SETUP, clerk, face, scratch
+from tests.testing.scratch import CATALOG, COPIES, SETUP, clerk, face, scratch
 from trio_extreme import CheckpointError, InvalidArgument, PostgresCheckpoints
 from trio_extreme.testing.blocking import open_scratch_db
 
