@@ -307,7 +307,7 @@ SHORT = [0, 1]
 def test_a_restore_equals_the_server_at_the_start_of_the_export(seed, start_server, tmp_path, monkeypatch):
     for variable in ("PASSWORD", "NEW_PASSWORD"):
         monkeypatch.setenv(f"TRIO_EXTREME_{variable}", "changeit")
-    monkeypatch.setattr("trio_extreme.copying.projections._POLL", 0.01)
+    monkeypatch.setattr("trio_extreme.copying.projections.projections._POLL", 0.01)
     monkeypatch.setattr("trio_extreme.admin.deploying._SPREAD", 0)
     version = VERSIONS[seed % len(VERSIONS)]
     has_grpc = version in ("23.10", "26.1")

@@ -21,7 +21,7 @@ def way():
 def move(way, start_server, tmp_path, monkeypatch):
     for variable in ("PASSWORD", "TARGET_PASSWORD", "NEW_PASSWORD"):
         monkeypatch.setenv(f"TRIO_EXTREME_{variable}", "changeit")
-    monkeypatch.setattr("trio_extreme.copying.projections._POLL", 0.01)
+    monkeypatch.setattr("trio_extreme.copying.projections.projections._POLL", 0.01)
     old, new = (start_server(version="26.1", projections=True) for _ in range(2))
     old.append("order-1", NewEvent.json("Placed", {"n": 1}))
     return Move(way, old, new, tmp_path)

@@ -175,7 +175,7 @@ def change_and_mend(shop, move):
 def test_a_move_with_second_thoughts(*, way, seed, rounds, start_server, tmp_path, monkeypatch):
     for variable in ("PASSWORD", "TARGET_PASSWORD", "NEW_PASSWORD"):
         monkeypatch.setenv(f"TRIO_EXTREME_{variable}", "changeit")
-    monkeypatch.setattr("trio_extreme.copying.projections._POLL", 0.01)
+    monkeypatch.setattr("trio_extreme.copying.projections.projections._POLL", 0.01)
     monkeypatch.setattr("trio_extreme.admin.deploying._SPREAD", 0)
     random = Random(seed)
     shop, old = Shop(random, tmp_path / "checkpoints"), start_server(version="23.10", projections=True)

@@ -64,7 +64,7 @@ def log_of(server, after=None):
 def test_the_log_keeps_its_order(admin, server, new, export, *, grpc, has_many_parts, monkeypatch):
     if has_many_parts:
         # In a long log, a placeholder is written long before the metadata that deletes its stream.
-        monkeypatch.setattr("trio_extreme.copying.backup.LOG_PAGE", 1)
+        monkeypatch.setattr("trio_extreme.copying.reading.backup.LOG_PAGE", 1)
         monkeypatch.setattr("trio_extreme.copying.copier._PART_PAGES", 0)
     # These come before the first line of the backup.
     for stream in ("truncated", "deleted"):

@@ -14,10 +14,10 @@ from trio_extreme.cli import export
 from trio_extreme.cli.moving.backups import _check_fields
 from trio_extreme.cli.shared.event_json import parse_event
 from trio_extreme.copying import move_checkpoints
-from trio_extreme.copying.admission import Admission
-from trio_extreme.copying.backup import open_backup
 from trio_extreme.copying.copier import open_admitted
+from trio_extreme.copying.reading.backup import open_backup
 from trio_extreme.copying.selection import Selection
+from trio_extreme.copying.writing.admission import Admission
 from trio_extreme.embedded import open_node
 
 BACKLOG = 3

@@ -21,7 +21,7 @@ from trio_extreme import (
     StreamNotFound,
     open_copier,
 )
-from trio_extreme.copying.record import PROGRESS
+from trio_extreme.copying.state.record import PROGRESS
 
 
 async def test_events_are_copied_unchanged(servers):

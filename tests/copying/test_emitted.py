@@ -87,7 +87,7 @@ async def test_hidden_events_do_not_make_a_half_copied_stream_look_emitted(serve
 
 @pytest.mark.parametrize("is_behind", [False, True])
 async def test_a_listener_to_the_log_skips_nothing_that_comes_before_a_late_stream(servers, is_behind, monkeypatch):
-    monkeypatch.setattr("trio_extreme.copying.positions._WINDOW", 2)
+    monkeypatch.setattr("trio_extreme.copying.consumers.positions._WINDOW", 2)
     await start(servers)
     checkpoint = await servers.old.head()
     if is_behind:

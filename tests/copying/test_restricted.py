@@ -3,7 +3,7 @@
 import pytest
 
 from trio_extreme import NewEvent
-from trio_extreme.copying.restrictions import Restricted
+from trio_extreme.copying.writing.restrictions import Restricted
 from trio_extreme.model.values import MAX_NUMBER
 
 HR, BOSS = {"$acl": {"$r": "hr"}}, {"$acl": {"$r": "boss"}}

@@ -104,7 +104,7 @@ async def test_truncated_events_stay_hidden(servers, stream, is_reset):
 
 @pytest.mark.parametrize("page", [2, 3, 500])
 async def test_a_truncation_between_the_events_of_one_cause(servers, monkeypatch, page):
-    monkeypatch.setattr("trio_extreme.copying.servers._STREAM_PAGE", page)
+    monkeypatch.setattr("trio_extreme.copying.reading.servers._STREAM_PAGE", page)
     text = query("for (const k of [0, 10, 20]) emit('invoices', 'Invoice', {n: e.body.n + k})")
     await start(servers, text)
     await servers.old.update_metadata("invoices", truncate_before=4)

@@ -12,7 +12,7 @@ The source is a connection, or a backup that `backup.py` reads like a server. Th
 """
 
 from trio_extreme.copying.check import Difference, find_differences
-from trio_extreme.copying.checkpoints import move_checkpoints, translate_checkpoint
+from trio_extreme.copying.consumers.checkpoints import move_checkpoints, translate_checkpoint
 from trio_extreme.copying.copier import Copier, CopyStatus, open_copier
 
 __all__ = [

@@ -16,9 +16,9 @@ from typing import NamedTuple
 import trio
 
 from trio_extreme.copying.calls import retry
-from trio_extreme.copying.record import Entry
-from trio_extreme.copying.servers import Server, Source
-from trio_extreme.copying.stream_lists import RENUMBERED
+from trio_extreme.copying.reading.servers import Server, Source
+from trio_extreme.copying.state.record import Entry
+from trio_extreme.copying.state.stream_lists import RENUMBERED
 from trio_extreme.errors import WrongExpectedVersion
 from trio_extreme.model.events import NewEvent
 from trio_extreme.model.values import MAX_NUMBER, NO_STREAM

@@ -17,18 +17,18 @@ from operator import attrgetter
 
 import trio
 
-from trio_extreme.copying.appending import Appender, TooLarge
 from trio_extreme.copying.calls import DELAYS, logger, reporting_failures, run_concurrently
+from trio_extreme.copying.consumers.repeats import LinkingStreams, warn_groups
 from trio_extreme.copying.links import Links
-from trio_extreme.copying.metadata import MetadataWriter
-from trio_extreme.copying.number_assignment import Assigner
-from trio_extreme.copying.pair import Pair
-from trio_extreme.copying.placeholders import PLACEHOLDER_TYPE, append_placeholders
-from trio_extreme.copying.record import Entry
-from trio_extreme.copying.repeats import LinkingStreams, warn_groups
-from trio_extreme.copying.restrictions import Restrictions
 from trio_extreme.copying.selection import Changes, CopiedEvent, Selection, is_soft_delete
-from trio_extreme.copying.stream_lists import EXPIRING, RENUMBERED, NamedStreams, add_to_list
+from trio_extreme.copying.state.pair import Pair
+from trio_extreme.copying.state.record import Entry
+from trio_extreme.copying.state.stream_lists import EXPIRING, RENUMBERED, NamedStreams, add_to_list
+from trio_extreme.copying.writing.appending import Appender, TooLarge
+from trio_extreme.copying.writing.metadata import MetadataWriter
+from trio_extreme.copying.writing.number_assignment import Assigner
+from trio_extreme.copying.writing.placeholders import PLACEHOLDER_TYPE, append_placeholders
+from trio_extreme.copying.writing.restrictions import Restrictions
 from trio_extreme.errors import CopyStopped, StreamDeleted, WrongExpectedVersion
 from trio_extreme.model.backoff import backoff
 from trio_extreme.model.events import LINK_TYPE, LogEvent

@@ -6,7 +6,7 @@ import trio
 
 from trio_extreme.cli.shared.progress_bar import progress_bar
 from trio_extreme.copying.copier import Copier
-from trio_extreme.copying.servers import Source
+from trio_extreme.copying.reading.servers import Source
 from trio_extreme.net.nursery import open_plain_nursery
 
 _INTERVAL = 0.5

@@ -1,0 +1,1 @@
+"""Compares the source with the target, for `find_differences`. Start with `../check.py`."""
