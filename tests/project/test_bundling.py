@@ -26,5 +26,5 @@ def test_import_statements_lead_to_every_module():
 
 @pytest.mark.slow
 def test_a_store_leads_to_its_own_driver_only():
-    drivers = {path.stem for path in found_from("checkpoints.sqlalchemy") if path.parent.name == "drivers"}
+    drivers = {path.parent.name for path in found_from("checkpoints.sqlalchemy") if path.parents[1].name == "drivers"}
     assert ("sqlalchemy" in drivers, "django" in drivers) == (True, False)

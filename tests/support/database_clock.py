@@ -7,7 +7,8 @@ from math import inf
 import trio
 import trio.testing
 
-from trio_extreme.checkpoints.drivers import jobs, psycopg
+from trio_extreme.checkpoints.drivers import jobs
+from trio_extreme.checkpoints.drivers.psycopg import driver as psycopg
 
 _PAUSE = 0.0001
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from trio_extreme.checkpoints.drivers.django_aliases import in_place
+from trio_extreme.checkpoints.drivers.django.aliases import in_place
 from trio_extreme.errors import InvalidArgument, refuse
 
 

@@ -1,0 +1,1 @@
+"""The database connections of `DjangoCheckpoints`. Start with `driver.py`."""

@@ -1,0 +1,1 @@
+"""The database connections of `PostgresCheckpoints`. Start with `driver.py`."""

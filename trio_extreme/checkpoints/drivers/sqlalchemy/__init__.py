@@ -1,0 +1,1 @@
+"""The database connections of `SqlAlchemyCheckpoints`. Start with `driver.py`."""
