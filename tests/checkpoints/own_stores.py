@@ -7,8 +7,8 @@ import pytest
 import trio
 
 import trio_extreme
+from tests.bridge.using import AIO, BLOCKING, PATIENCE, Aio
 from tests.checkpoints.models import PostgresModel, SqliteModel
-from tests.faces.using import AIO, BLOCKING, PATIENCE, Aio
 from tests.support.helpers import new_events
 from trio_extreme import PostgresCheckpoints, SqliteCheckpoints, blocking
 from trio_extreme.testing.threaded import serve_event_store

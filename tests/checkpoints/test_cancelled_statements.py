@@ -5,10 +5,10 @@ from contextlib import suppress
 
 import pytest
 
+from tests.bridge.using import AIO, until
 from tests.checkpoints.drivers import Alchemy, each_driver, inserting, replicas
 from tests.checkpoints.models import SETUP, SqliteModel
 from tests.checkpoints.shop import OTHERS, PARK, Shop, settings, shop, start
-from tests.faces.using import AIO, until
 from trio_extreme import blocking
 
 __all__ = ["settings", "shop", "start"]

@@ -6,9 +6,9 @@ import psycopg
 import pytest
 from psycopg.sql import SQL, Identifier
 
+from tests.bridge.using import write
 from tests.checkpoints.drivers import DRIVERS, handlers_of
 from tests.checkpoints.shop import settings
-from tests.faces.using import write
 from tests.support.listening import logged
 from tests.support.postgres import PASSWORD, query
 from trio_extreme import ALL, STOP, Filter, blocking

@@ -6,9 +6,9 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy import orm
 
+from tests.bridge import using
 from tests.checkpoints.drivers import Alchemy, Django
 from tests.checkpoints.models import SETUP, SqliteModel
-from tests.faces import using
 from tests.support.apis import handle_until
 from tests.support.helpers import new_events
 from trio_extreme import CheckpointError, Skip

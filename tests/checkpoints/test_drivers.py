@@ -11,10 +11,10 @@ from functools import partial
 import psycopg
 import pytest
 
+from tests.bridge.using import AIO, wait_until
 from tests.checkpoints.drivers import ALCHEMY, DRIVERS, LENDING, each_driver, inserting
 from tests.checkpoints.models import SETUP, blocks_of
 from tests.checkpoints.shop import LIVE, LOCKS, OFFLINE, OTHERS, PARK, WAITING, role, settings, shop, start
-from tests.faces.using import AIO, wait_until
 from tests.support.leaks import sockets_to
 from tests.support.postgres import PASSWORD, find_programs
 from trio_extreme import STOP, CheckpointError, InvalidArgument, Skip

@@ -9,14 +9,14 @@ from dataclasses import dataclass
 import pytest
 import sqlalchemy
 
+from tests.bridge.using import AIO, BLOCKING
 from tests.checkpoints.drivers import Alchemy, Django, inserting, replicas
 from tests.checkpoints.models import SETUP, SqliteModel
-from tests.faces.using import AIO, BLOCKING
 from tests.support.helpers import new_events
 from trio_extreme import InvalidArgument, ListenerState, NewEvent, Park, Stop, blocking
+from trio_extreme.bridge.calls import Call
 from trio_extreme.checkpoints.django import DjangoCheckpoints
 from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints
-from trio_extreme.faces.calls import Call
 from trio_extreme.testing.threaded import serve_event_store
 
 pytestmark = pytest.mark.slow

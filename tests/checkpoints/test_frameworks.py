@@ -2,9 +2,9 @@
 
 import pytest
 
+from tests.bridge.using import BLOCKING
 from tests.checkpoints.drivers import Alchemy, Django, inserting, replicas
 from tests.checkpoints.models import SETUP, SqliteModel
-from tests.faces.using import BLOCKING
 from tests.support.helpers import new_events
 from trio_extreme import Skip, blocking
 

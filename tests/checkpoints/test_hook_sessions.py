@@ -7,9 +7,9 @@ import sqlalchemy
 from sqlalchemy import text
 from sqlalchemy.orm import Session, sessionmaker
 
+from tests.bridge.using import PATIENCE, wait_until
 from tests.checkpoints.drivers import ALCHEMY, each_driver, inserting
 from tests.checkpoints.shop import LOCKS, settings, shop, start
-from tests.faces.using import PATIENCE, wait_until
 from tests.support.helpers import new_events
 from trio_extreme import STOP, CheckpointError, blocking
 from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints

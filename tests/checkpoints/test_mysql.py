@@ -8,11 +8,11 @@ from contextlib import suppress
 import pytest
 from sqlalchemy import NullPool, create_engine, text
 
+from tests.bridge.using import wait_until
 from tests.checkpoints.drivers import MYSQL_DRIVERS, inserting, replicas
 from tests.checkpoints.models import ROWS
 from tests.checkpoints.shop import LIVE, OFFLINE, PARK, Shop, settings
 from tests.documents.upgrade_steps import code_in_step
-from tests.faces.using import wait_until
 from tests.support.postgres import PASSWORD
 from trio_extreme import CheckpointError, blocking
 from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints

@@ -9,10 +9,10 @@ import pytest
 import sqlalchemy
 from sqlalchemy import NullPool, orm, text
 
+from tests.bridge.using import AIO, BLOCKING
 from tests.checkpoints.drivers import DRIVERS, LENDING, MYSQL_DRIVERS, Alchemy, Django, replicas
 from tests.checkpoints.orders import TABLES, AlchemyOrders, DjangoOrders, random_events
 from tests.checkpoints.shop import settings
-from tests.faces.using import AIO, BLOCKING
 from trio_extreme import Park, Retry, Skip, Stop, blocking
 from trio_extreme.checkpoints.django import DjangoCheckpoints
 from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints

@@ -11,11 +11,11 @@ import pytest
 import sqlalchemy
 from sqlalchemy import NullPool, insert, orm, text
 
+from tests.bridge.using import AIO, BLOCKING, PATIENCE, in_thread, until, wait_until
 from tests.checkpoints.drivers import ALCHEMY, DRIVERS, Alchemy, each_driver, inserting
 from tests.checkpoints.models import SETUP, SqliteModel
 from tests.checkpoints.orm import INSERT, SQLITE, Base, Line, Order, Seen, plain, sessions_of
 from tests.checkpoints.shop import settings, shop, start
-from tests.faces.using import AIO, BLOCKING, PATIENCE, in_thread, until, wait_until
 from trio_extreme import CheckpointError, DeadLetter, Retry, Skip, blocking
 from trio_extreme.checkpoints.django import DjangoCheckpoints
 from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints

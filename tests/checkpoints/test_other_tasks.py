@@ -9,8 +9,8 @@ import psycopg
 import pytest
 import trio
 
+from tests.bridge.using import PATIENCE, in_thread, until
 from tests.checkpoints.own_stores import SETUP, in_shops, shop
-from tests.faces.using import PATIENCE, in_thread, until
 from trio_extreme import DeadLetter, Retry, SqliteCheckpoints
 from trio_extreme.checkpoints import DatabaseUnavailable
 

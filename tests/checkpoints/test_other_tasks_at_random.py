@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.bridge.using import AIO
 from tests.checkpoints.own_stores import in_shops, shop
-from tests.faces.using import AIO
 from trio_extreme import ALL, DeadLetter, Filter, NewEvent, Retry, blocking
 
 __all__ = ["shop"]

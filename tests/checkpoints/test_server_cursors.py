@@ -5,9 +5,9 @@ import threading
 import pytest
 from sqlalchemy import text
 
+from tests.bridge.using import PATIENCE
 from tests.checkpoints.drivers import DRIVERS, each_driver, inserting
 from tests.checkpoints.shop import settings, shop, start
-from tests.faces.using import PATIENCE
 from trio_extreme import Skip
 
 __all__ = ["settings", "shop", "start"]

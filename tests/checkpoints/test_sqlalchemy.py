@@ -7,11 +7,11 @@ import pytest
 import sqlalchemy
 from sqlalchemy import NullPool, StaticPool, orm, text
 
+from tests.bridge.using import BLOCKING
 from tests.checkpoints.drivers import ALCHEMY, Alchemy, each_driver, inserting, replicas
 from tests.checkpoints.models import ROWS, SETUP
 from tests.checkpoints.orm import INSERT, SQLITE, Base, Line, Order, Seen, offset, plain, sessions_of
 from tests.checkpoints.shop import PARK, settings, shop, start
-from tests.faces.using import BLOCKING
 from trio_extreme import InvalidArgument, Retry
 from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints
 

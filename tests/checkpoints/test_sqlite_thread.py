@@ -15,13 +15,13 @@ from itertools import count
 import pytest
 import trio
 
+from tests.bridge.using import AIO, PATIENCE, alarm_after, handled_by, opened, until, wait_until
 from tests.checkpoints.own_stores import in_shops, shop
-from tests.faces.using import AIO, PATIENCE, alarm_after, handled_by, opened, until, wait_until
 from tests.support.systems import needs_signals
 from trio_extreme import STOP, CheckpointError, Skip, aio
+from trio_extreme.bridge.calls import Call
 from trio_extreme.checkpoints.sql.loan import Loan, LoanEnded
 from trio_extreme.checkpoints.sql.statement_thread import StatementThread
-from trio_extreme.faces.calls import Call
 
 __all__ = ["shop"]
 

@@ -6,10 +6,10 @@ from functools import partial
 import pytest
 import trio
 
+from tests.bridge.using import AIO, until, wait_until, write
 from tests.checkpoints.drivers import each_driver, handlers_of, inserting
 from tests.checkpoints.models import SETUP, blocks_of
 from tests.checkpoints.shop import settings
-from tests.faces.using import AIO, until, wait_until, write
 from tests.support.postgres import PASSWORD, query
 from trio_extreme import PostgresCheckpoints, blocking
 from trio_extreme.checkpoints.sql.statuses import CREATE, STATUSES

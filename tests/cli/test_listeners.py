@@ -8,9 +8,9 @@ from contextlib import closing, contextmanager
 
 import pytest
 
+from tests.bridge.using import wait_until
 from tests.checkpoints.models import PostgresModel, SqliteModel
 from tests.cli.shell import run_on_terminal
-from tests.faces.using import wait_until
 from tests.support.postgres import dsn, postgres
 from trio_extreme import ALL, DeadLetter, Filter, NewEvent, Retry, blocking
 from trio_extreme.listeners.dead_letters import monitor, schedule

@@ -6,10 +6,10 @@ import pytest
 import trio
 from psycopg.sql import SQL, Identifier
 
+from tests.bridge.using import wait_until
 from tests.browsing.test_page import view
 from tests.cli.diagnosing import add_table, fail, warnings_of
 from tests.cli.shell import run_on_terminal
-from tests.faces.using import wait_until
 from tests.support.postgres import PASSWORD, dsn, postgres, query
 from trio_extreme import DeadLetter, NewEvent, PostgresCheckpoints, blocking, open_admin, open_connection
 from trio_extreme.browsing import make_page

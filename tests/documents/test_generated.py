@@ -2,8 +2,8 @@
 
 import pytest
 
+from tests.bridge.stubs import FACES, Stub, path_of
 from tests.documents.reference import PAGE, reference
-from tests.faces.stubs import FACES, Stub, path_of
 
 
 @pytest.mark.slow

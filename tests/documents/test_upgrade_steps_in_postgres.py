@@ -8,12 +8,12 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
+from tests.bridge.using import wait_until
 from tests.cli.shell import run
 from tests.documents.pages import read_page
 from tests.documents.releasing import _environment, release
 from tests.documents.upgrade_steps import code_in_step
 from tests.documents.versioned import FORMER_DJANGO, block_with, edited
-from tests.faces.using import wait_until
 from tests.support.postgres import dsn, postgres
 from tests.support.versions import ITEMS, PATIENCE, SETUP, add_role, catch_up, shop
 from trio_extreme import DeadLetter, PostgresCheckpoints, blocking

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from tests.bridge.using import wait_until
 from tests.checkpoints.models import SqliteModel
 from tests.cli import shell
 from tests.documents.pages import find_page
@@ -27,7 +28,6 @@ from tests.documents.versioned import (
     edited,
     run_command,
 )
-from tests.faces.using import wait_until
 from tests.support.postgres import dsn, find_programs, pgbouncer, postgres, query
 from tests.support.versions import ITEMS, add_role, shop
 from trio_extreme import NewEvent, blocking

@@ -8,8 +8,8 @@ from functools import partial
 import httpx
 import pytest
 
+from tests.bridge.conftest import server
 from tests.examples.processes import TIMEOUT, running
-from tests.faces.conftest import server
 from trio_extreme import NewEvent, StreamDeleted, blocking
 
 __all__ = ["server"]

@@ -33,9 +33,9 @@ from typing import Generic, Literal, Union, get_args, get_origin
 import click
 
 from trio_extreme import Settings
+from trio_extreme.bridge.wrappers import OnConnection, Wrapper
 from trio_extreme.cli.root import commands
 from trio_extreme.embedded.faults import Faults, Happening, Lasting
-from trio_extreme.faces.wrappers import OnConnection, Wrapper
 from trio_extreme.testing.threaded import EventStoreServer
 
 RELEASED = Path(__file__).with_name("released")

@@ -13,8 +13,8 @@ import pytest
 import trio
 from opentelemetry import trace
 
+from tests.bridge import using
 from tests.checkpoints.models import blocks_of
-from tests.faces import using
 from tests.support.apis import each_api, handle_until
 from tests.support.listening import listen, run_for, running
 from tests.support.postgres import query

@@ -5,7 +5,7 @@ from functools import partial
 
 import trio
 
-from tests.faces.using import handled_by
+from tests.bridge.using import handled_by
 from tests.sessions.actions import GROUP
 from tests.sessions.sweep import SIZE, STREAM, Disturbance, eventually
 from tests.support.helpers import new_events

@@ -2,7 +2,7 @@
 
 Afterwards no task, socket or request remains, the right exception has arrived without a group around it, and no
 unhandled event was acked or checkpointed. tests/checkpoints/test_sweep.py disturbs the blocks that use
-PostgreSQL, and tests/faces/test_sweep.py sends Ctrl-C to the asyncio and blocking APIs.
+PostgreSQL, and tests/bridge/test_sweep.py sends Ctrl-C to the asyncio and blocking APIs.
 """
 
 import pytest

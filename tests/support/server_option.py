@@ -34,7 +34,7 @@ def pytest_configure(config):
         raise pytest.UsageError("--server and --cluster cannot be combined; pass the URL of a cluster to --server")
     if url is not None or config.getoption("cluster"):
         # This replaces the default of pyproject.toml, which leaves out the slow tests. `-k` still selects.
-        config.option.markexpr = "server and not faces"
+        config.option.markexpr = "server and not bridge"
     if url is None:
         return
     try:

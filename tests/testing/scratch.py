@@ -6,7 +6,7 @@ import pytest
 import trio
 
 import trio_extreme
-from tests.faces.using import AIO, BLOCKING, PATIENCE, Aio
+from tests.bridge.using import AIO, BLOCKING, PATIENCE, Aio
 from tests.support.leaks import run_watched
 from tests.support.postgres import PASSWORD, query
 from trio_extreme.testing import aio, blocking, open_scratch_db

@@ -5,8 +5,8 @@ from contextlib import nullcontext, suppress
 import psycopg
 import pytest
 
+from tests.bridge.using import in_face
 from tests.checkpoints.pools import REFUSAL, sessions
-from tests.faces.using import in_face
 from tests.support.postgres import dsn, pgbouncer, postgres, query
 from tests.testing.scratch import CATALOG, COPIES, SETUP, clerk, face, scratch
 from trio_extreme import CheckpointError, InvalidArgument, PostgresCheckpoints

@@ -9,8 +9,8 @@ from opentelemetry.trace import TracerProvider
 from trio_extreme import aio, blocking
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import refuse
+from trio_extreme.telemetry.bridge import AioTracedConnection, BlockingTracedConnection
 from trio_extreme.telemetry.connection import TracedConnection
-from trio_extreme.telemetry.faces import AioTracedConnection, BlockingTracedConnection
 
 
 @overload

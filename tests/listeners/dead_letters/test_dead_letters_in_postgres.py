@@ -8,10 +8,10 @@ import psycopg
 import pytest
 import trio
 
+from tests.bridge.using import AIO, BLOCKING, write
 from tests.checkpoints.drivers import DRIVERS, Alchemy, Django, inserting, replicas
 from tests.checkpoints.models import SqliteModel, blocks_of, until
 from tests.checkpoints.shop import settings
-from tests.faces.using import AIO, BLOCKING, write
 from tests.listeners.dead_letters.bank import SETUP, TABLE, Bank, counts_while_draining, entries_of
 from tests.listeners.partitions.partitioned import rows, until_shared
 from tests.sessions.steps import GRPC, TCP

@@ -8,8 +8,8 @@ from math import inf
 import pytest
 import trio
 
+from tests.bridge.using import AIO, BLOCKING, in_face
 from tests.checkpoints.models import until
-from tests.faces.using import AIO, BLOCKING, in_face
 from tests.sessions.steps import always_both_protocols
 from tests.support.listening import listen, running
 from trio_extreme import (

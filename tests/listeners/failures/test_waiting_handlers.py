@@ -5,8 +5,8 @@ from contextlib import suppress
 import pytest
 import trio
 
+from tests.bridge.using import until
 from tests.checkpoints.own_stores import in_shops, shop
-from tests.faces.using import until
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
 from trio_extreme import (

@@ -4,9 +4,9 @@ import threading
 
 import pytest
 
+from tests.bridge.using import BLOCKING, until, write
 from tests.checkpoints.drivers import DRIVERS, Alchemy, each_driver, inserting, replicas
 from tests.checkpoints.shop import settings
-from tests.faces.using import BLOCKING, until, write
 from tests.listeners.partitions.partitioned import owned
 from tests.support.postgres import query
 from trio_extreme import InvalidArgument, blocking

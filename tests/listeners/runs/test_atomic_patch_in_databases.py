@@ -8,11 +8,11 @@ import psycopg
 import pytest
 import trio
 
+from tests.bridge.using import AIO, BLOCKING, write
 from tests.checkpoints.drivers import MYSQL_DRIVERS, Alchemy, Django, each_driver, inserting, replicas
 from tests.checkpoints.hooks import publishing
 from tests.checkpoints.models import ROWS, SETUP, PostgresModel, SqliteModel, until
 from tests.checkpoints.shop import settings
-from tests.faces.using import AIO, BLOCKING, write
 from tests.listeners.dead_letters.bank import TABLE
 from tests.listeners.partitions.partitioned import Shop, handled, record, rows, until_shared
 from tests.sessions.steps import GRPC

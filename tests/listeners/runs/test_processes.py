@@ -179,7 +179,7 @@ async def run_with_faults(start, postgres, tmp_path, faults, *, version, driver,
     server = start("trio_extreme", "serve", *options)
     assert json.loads(await server.started())["http_port"] == http_port
     url = url_of(port if version == TCP else http_port, version)
-    module, option = ("replica", "--park") if driver == "trio" else ("face_replica", driver)
+    module, option = ("replica", "--park") if driver == "trio" else ("bridge_replica", driver)
     replicas = [start(f"tests.listeners.runs.{module}", url, host.address_file, option) for _ in range(2)]
     for replica in replicas:
         await replica.started()

@@ -1,0 +1,119 @@
+"""Calls a user's handlers during a visit, in which the library's code already runs in the user's task or thread.
+
+`InVisits` passes all calls of a batch to `call_in_turn`. A relay that other code calls during a visit passes its one
+call. The loop runs for every event and read model, so it makes as few calls of its own as possible.
+
+Rule 1: each call of a user's function gets its own `db`, and its own copy of the context variables.
+Rule 2: after a function has swallowed a cancellation, no further function is called.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Iterable
+from contextvars import ContextVar, copy_context
+from dataclasses import dataclass
+from types import CoroutineType
+from typing import Any, Protocol
+
+from trio_extreme.bridge.clock import now
+from trio_extreme.listeners.contexts import run_in
+from trio_extreme.listeners.handlers import STOP, check_parameters
+from trio_extreme.reading.readers import TURN
+
+
+class Visit(Protocol):
+    """The members of a `Callback` that this module uses."""
+
+    call: Any
+    is_interrupted: bool
+    turn_ends: float
+
+    async def notice_swallowed_cancellation(self) -> None: ...
+
+
+current_visit: ContextVar[Visit | None] = ContextVar("current_visit", default=None)
+"""The callback of `Call.visit_handlers` in which the library's own code runs."""
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class UserFunction:
+    """A function that has to run in the user's task or thread."""
+
+    function: Callable[..., Any]
+    #: The name of the argument that it was given as.
+    argument: str
+    #: Turns each of the function's arguments into what the user gets.
+    convert: Callable[[Any], Any] = lambda value: value
+
+    def check_arguments(self, args: tuple[Any, ...]) -> None:
+        """After a `TypeError`, raise a clearer error if the function cannot take these arguments."""
+        if self.argument == "handle":
+            # As in `Handlers`: it may have been registered after the listener checked them.
+            check_parameters(self.function, "event", *["db"] * (len(args) - 1))
+
+
+async def call_in_turn(calls: Iterable[tuple[Any, Any]], db: Any = None) -> Any:  # noqa: C901, PLR0912 - for speed
+    """Call each function with its event, and with `db` if there is one. Return the last result, which may be STOP."""
+    visit = current_visit.get()
+    assert visit is not None
+    call = visit.call
+    is_blocking = call.loop is None
+    variables = copy_context()
+    variables.run(current_visit.set, None)
+    own_db = None
+    result = None
+    for callee, event in calls:
+        if not isinstance(callee, UserFunction):
+            # The library's own function, which calls relays.
+            if await callee(event, db) is STOP:
+                return STOP
+            continue
+        if is_blocking:
+            await call.checkpoint()
+        elif db is not None and now() >= visit.turn_ends:
+            await _end_turn(visit)
+        if db is not None:
+            own_db = callee.convert(db) if own_db is None else own_db._for_next_call()  # noqa: SLF001 - not for users
+        args = (event,) if db is None else (event, own_db)
+        context = variables.copy()
+        try:
+            result = context.run(callee.function, *args)
+        except TypeError:
+            callee.check_arguments(args)
+            raise
+        if not is_blocking and type(result) is CoroutineType:
+            # Most handlers never wait. For them, `run_in` would cost several times as much as this.
+            try:
+                request = context.run(result.send, None)
+            except StopIteration as returned:
+                result = returned.value
+            else:
+                result = await run_in(context, _Resumed, result, request)  # type: ignore[arg-type]  # see the class
+        elif not is_blocking or result is not None:
+            result = await run_in(context, call.result_of, callee.function, result, callee.argument)
+        if call.is_being_cancelled:
+            await visit.notice_swallowed_cancellation()
+        if visit.is_interrupted:
+            raise call.cancellation()
+        if result is STOP:
+            break
+    return result
+
+
+class _Resumed:
+    """The remaining steps of a coroutine, beginning with the wait that its first step has asked for."""
+
+    def __init__(self, coroutine: Coroutine[Any, Any, Any], request: object) -> None:
+        self.throw = coroutine.throw
+        self._send = coroutine.send
+        self._requests = [request]
+
+    def send(self, message: object) -> object:
+        return self._requests.pop() if self._requests else self._send(message)
+
+
+async def _end_turn(visit: Visit) -> None:
+    """Let the other tasks of asyncio's loop run, which handlers that only defer their statements never do."""
+    if visit.turn_ends:
+        await visit.call.checkpoint()
+    visit.turn_ends = now() + TURN
