@@ -11,6 +11,8 @@ differences/VERSION.toml has three kinds of entries:
 - An `adaptation` replaces `old` by `new` in a `file`, where a helper or an import names an internal place that has
   changed. It never changes a selected test.
 - A `wording` does the same where a test quotes a message that has been reworded. The test must then pass.
+
+If a moved module or a reworded message affects many tests or releases, add it to renames.py instead.
 """
 
 import json
@@ -23,6 +25,7 @@ from tempfile import TemporaryDirectory
 
 from tests.released.programs import COMMITS, FILES, RELEASES, ROOT, extract
 from tests.released.public import public_tests
+from tests.released.renames import update_tests
 
 DIFFERENCES = Path(__file__).with_name("differences")
 
@@ -85,6 +88,7 @@ def main(arguments):
         print(f"{len(selected)} test functions of {release} use only the public interface.", flush=True)
         for entry in listed["adaptation"] + listed["wording"]:
             adapt(folder / entry["file"], entry["old"], entry["new"])
+        update_tests(folder)
         return run(folder, selected, corrected, arguments)
 
 
