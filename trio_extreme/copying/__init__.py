@@ -1,13 +1,15 @@
 """Moving to another server: `open_copier` copies what programs have written, `find_differences` checks the result.
 
-The source is a connection, or a backup that `backup.py` reads like a server. The steps of a migration are:
+The source is a connection, or a backup that `reading/backup.py` reads like a server. The steps of a migration are:
 
-- admit: `admission.py` rejects an unsuitable target before anything is written, and `record.py` records the copy there.
+- admit: `writing/admission.py` rejects an unsuitable target before anything is written, and `state/record.py` records
+  the copy there.
 - read: `copier.py` reads the log in parts, and `selection.py` omits what servers and projections write.
 - prepare: `writer.py` gives each event its number on the target, and writes metadata and placeholders.
-- append: `appending.py` sends the events in the order of the log.
-- cut over: `placing.py` creates each group at its position, and `restrictions.py` sets permissions and limits.
-- translate: `checkpoints.py` and `positions.py` locate a checkpoint on the target.
+- append: `writing/appending.py` sends the events in the order of the log.
+- cut over: `consumers/placing.py` creates each group at its position, and `writing/restrictions.py` sets permissions
+  and limits.
+- translate: `consumers/checkpoints.py` and `consumers/positions.py` locate a checkpoint on the target.
 - check: `check.py` compares streams, their order, groups, users, projections and their output.
 """
 

@@ -14,7 +14,8 @@ For example, events A, B and C have each caused one emitted event:
 
 The source has `$tb` 6, and the target needs `$tb` 1.
 
-This file only reads. `restrictions.py` writes the result at the cut-over, and `outputs.py` uses it to check a copy.
+This file only reads. `writing/restrictions.py` writes the result at the cut-over, and `verification/outputs.py` uses it
+to check a copy.
 """
 
 from __future__ import annotations

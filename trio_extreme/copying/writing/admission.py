@@ -1,7 +1,8 @@
 """Rejects a copy that would damage the target, before it writes any event. `copier.py` calls it at each start.
 
 A copy is rejected if both addresses lead to one server, or if the target was filled from another source, with another
-selection of streams or with other options. Otherwise it is noted in the progress record on the target (`record.py`).
+selection of streams or with other options. Otherwise it is noted in the progress record on the target
+(`state/record.py`).
 """
 
 from __future__ import annotations
