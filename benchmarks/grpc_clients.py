@@ -2,7 +2,7 @@
 
 An embedded node (26.1, in memory, no TLS) runs in another process. The clients take turns and do the same work with the
 same events, each on one connection that is already open. The median round counts. The first table compares Trio with
-the faster of kurrentdbclient's two clients, the second each face with the client of its kind and with Trio. Processor
+the faster of kurrentdbclient's two clients, the second each API with the client of its kind and with Trio. Processor
 time is that of the client's process, with all its threads. For the rows with a delay, a relay in a third process holds
 the bytes back.
 
@@ -28,7 +28,7 @@ from uuid import uuid4
 
 import trio
 
-from benchmarks.grpc_works import CLIENTS, FACES, GROUP, SHORT_STREAM, TYPE, Times, Work, new_events
+from benchmarks.grpc_works import BRIDGED_APIS, CLIENTS, GROUP, SHORT_STREAM, TYPE, Times, Work, new_events
 from benchmarks.peer import running
 from trio_extreme import PersistentSettings, open_connection
 from trio_extreme.grpc.messages import streams
@@ -82,9 +82,9 @@ def _row(*cells: str) -> None:
 def _measure(url: str, delayed_url: str, work: Work, rounds: int) -> dict[str, Times]:
     """Return the times of each client that does this work."""
     if work.is_busy:
-        names = ["aio", FACES["aio"]]
+        names = ["aio", BRIDGED_APIS["aio"]]
     else:
-        names = [name for name in CLIENTS if not (work.is_delayed and name in FACES)]
+        names = [name for name in CLIENTS if not (work.is_delayed and name in BRIDGED_APIS)]
     results = {name: Times() for name in names}
     for _ in range(rounds * work.turns):
         for name, times in results.items():
@@ -93,7 +93,7 @@ def _measure(url: str, delayed_url: str, work: Work, rounds: int) -> dict[str, T
 
 
 def _compare_on_trio(measured: dict[Work, dict[str, Times]]) -> None:
-    names = ["Trio", *reversed(FACES.values())]
+    names = ["Trio", *reversed(BRIDGED_APIS.values())]
     _row("a second (processor time for each)", *names, "ratio by the clock", "by processor time")
     print("|---" + "|--:" * 5 + "|")
     for work, results in measured.items():
@@ -105,19 +105,19 @@ def _compare_on_trio(measured: dict[Work, dict[str, Times]]) -> None:
         _row(_name(work), *cells, by_clock, _ratio(ours.processor, *[one.processor for one in theirs]))
 
 
-def _compare_faces(measured: dict[Work, dict[str, Times]]) -> None:
+def _compare_apis(measured: dict[Work, dict[str, Times]]) -> None:
     ratios = "to kurrentdbclient", "by processor time", "to Trio"
-    _row("a second", *[cell for face in FACES for cell in (f"`{face}`", *ratios)])
+    _row("a second", *[cell for api in BRIDGED_APIS for cell in (f"`{api}`", *ratios)])
     print("|---" + "|--:" * 8 + "|")
     for work, results in measured.items():
         if work.is_delayed:
             continue
         cells = []
-        for face, official in FACES.items():
-            if face not in results:
+        for api, official in BRIDGED_APIS.items():
+            if api not in results:
                 cells += [""] * 4
                 continue
-            ours = results[face]
+            ours = results[api]
             theirs = results[official]
             cells += [_rate(work, ours), _ratio(ours.clock, theirs.clock), _ratio(ours.processor, theirs.processor)]
             cells.append(_ratio(ours.clock, results["Trio"].clock) if "Trio" in results else "")
@@ -238,7 +238,7 @@ def _main() -> None:
             measured = {work: _measure(url, delayed_url, work, arguments.rounds) for work in works}
         _compare_on_trio(measured)
         print()
-        _compare_faces(measured)
+        _compare_apis(measured)
 
 
 if __name__ == "__main__":

@@ -371,5 +371,5 @@ CLIENTS: dict[str, Callable[[str, str, Work, Times], None]] = {
     "kurrentdbclient": _run_official,
     "kurrentdbclient, asyncio": lambda *args: asyncio.run(_run_official_asyncio(*args)),
 }
-FACES = {"aio": "kurrentdbclient, asyncio", "blocking": "kurrentdbclient"}
-"""Each face, with the official client of its kind."""
+BRIDGED_APIS = {"aio": "kurrentdbclient, asyncio", "blocking": "kurrentdbclient"}
+"""Each API, with the official client of its kind."""

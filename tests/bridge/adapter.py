@@ -121,7 +121,7 @@ class HandlersInFace(Handlers):
 
 
 class Adapter:
-    """What the adapters of both faces share. Create it in the test's run."""
+    """What the adapters of both APIs share. Create it in the test's run."""
 
     def __init__(self, face):
         self.face = face

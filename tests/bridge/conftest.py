@@ -1,4 +1,4 @@
-"""Faces are tested over real sockets, with a node in another thread."""
+"""The bridge is tested over real sockets, with a node in another thread."""
 
 import logging
 
@@ -11,7 +11,7 @@ from trio_extreme.testing.threaded import serve_event_store
 
 @pytest.fixture(params=[pytest.param("4.1.1", marks=pytest.mark.long), "26.1"])
 def version(request):
-    """The faces know no protocol, so most tests need the second only in the long run."""
+    """The bridge knows no protocol, so most tests need the second only in the long run."""
     return request.param
 
 

@@ -1,4 +1,4 @@
-"""Which tests for Trio also run through the faces: those of selection.toml. They have the marker `bridge`."""
+"""Which tests for Trio also run through the bridge: those of selection.toml. They have the marker `bridge`."""
 
 import inspect
 import tomllib

@@ -28,7 +28,7 @@ __all__ = ["ctrl_c", "settings"]
 pytestmark = pytest.mark.slow
 
 
-# --- both faces
+# --- both APIs
 
 
 @in_face

@@ -1,4 +1,4 @@
-"""Calls that the end of a block cuts short say whether they may have changed something. Also through the faces."""
+"""Calls that the end of a block cuts short say whether they may have changed something. Also through the bridge."""
 
 import pytest
 import trio

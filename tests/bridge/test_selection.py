@@ -1,4 +1,4 @@
-"""The tests that are listed for the faces exist, and really go through them."""
+"""The tests that are listed for the bridge exist, and really go through it."""
 
 import threading
 

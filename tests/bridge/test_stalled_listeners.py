@@ -1,4 +1,4 @@
-"""Through the faces, too, a listener never stands still without a word."""
+"""Through the bridge, too, a listener never stands still without a word."""
 
 import threading
 

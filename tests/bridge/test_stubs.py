@@ -1,4 +1,4 @@
-"""What editors and type checkers see of the faces is what the faces have."""
+"""What editors and type checkers see of `aio` and `blocking` is what those modules have."""
 
 import ast
 import inspect

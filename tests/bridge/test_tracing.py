@@ -1,4 +1,4 @@
-"""`telemetry.instrument` for the connections of both faces."""
+"""`telemetry.instrument` for the connections of both APIs."""
 
 import asyncio
 from contextlib import suppress

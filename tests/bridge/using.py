@@ -1,4 +1,8 @@
-"""Ways to write one test for both faces, and to look at what a face has done."""
+"""Ways to write one test for both the asyncio and the blocking API, and to look at what the bridge has done.
+
+A *face* is the object through which a test uses one of these APIs: `AIO` or `BLOCKING`. A test that has the fixture
+`face` runs once with each.
+"""
 
 import asyncio
 import signal

@@ -1,4 +1,4 @@
-"""The promises of the stores for PostgreSQL, with each driver, through the faces."""
+"""The promises of the stores for PostgreSQL, with each driver, through the bridge."""
 
 import asyncio
 import logging

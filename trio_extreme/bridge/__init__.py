@@ -1,4 +1,4 @@
-"""The implementation of the asyncio and blocking APIs, `trio_extreme.aio` and `trio_extreme.blocking`.
+"""The bridge from asyncio and threads to Trio, which implements `trio_extreme.aio` and `trio_extreme.blocking`.
 
 The library is written for Trio. So each connection of these APIs runs Trio in a background thread, which these files
 call "Trio's thread". The user gets wrappers, which forward each call to the library's objects in that thread.

@@ -1,4 +1,4 @@
-"""Partitions with each store and driver, through the faces."""
+"""Partitions with each store and driver, through the bridge."""
 
 import threading
 
