@@ -196,7 +196,7 @@ async def test_a_redirect_raises_not_master(nursery, location, endpoint):
     error = await failure(nursery, create, Response(307, (("location", location),)))
     assert isinstance(error, NotMaster)
     assert error.endpoint == endpoint
-    assert "only the cluster's master" in str(error)
+    assert "only the cluster's leader" in str(error)
 
 
 # --- network failures

@@ -137,7 +137,7 @@ async def test_a_snapshot_without_field_names_is_replaced_if_its_json_has_other_
     await remove_field_names(conn)
     assert [await uses_snapshot(conn, new, content) for _ in range(2)] == [False, True]
     (warning,) = warnings_in(caplog)
-    assert "other fields" in warning
+    assert "stored fields differ" in warning
 
 
 async def test_a_snapshot_without_field_names_is_skipped_together_with_its_successor(conn):

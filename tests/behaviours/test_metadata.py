@@ -159,7 +159,7 @@ async def test_concurrent_updates_are_all_applied(conn):
     ("event", "problem"),
     [
         (NewEvent("$metadata", b"not json", is_json=True), "no JSON: Expecting value"),
-        (NewEvent.json("$metadata", {"$maxCount": "3", "owner": "Pera"}), "$maxCount is no whole number"),
+        (NewEvent.json("$metadata", {"$maxCount": "3", "owner": "Pera"}), "$maxCount must be an integer"),
         (NewEvent("$metadata", b'{"$maxCount":3}'), "its event is not marked as JSON"),
     ],
     ids=["no json", "a wrong type", "not marked"],

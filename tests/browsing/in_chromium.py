@@ -350,7 +350,7 @@ def test_invalid_metadata_and_a_soft_delete_are_pointed_out(page, server):
     append(server, "$$people", NewEvent.json("$metadata", {"$maxCount": "ten"}))
     open_view(page, server, "stream?name=$$people")
     page.get_by_role("link", name="Metadata and rights").click()
-    expect(page.locator("em")).to_contain_text("This metadata is invalid ($maxCount is no whole number")
+    expect(page.locator("em")).to_contain_text("This metadata is invalid ($maxCount must be an integer")
     expect(page.locator("pre")).to_contain_text('"ten"')
     append(server, "$$people", NewEvent.json("$metadata", {"$tb": 2**63 - 1}))
     expect(page.locator("em")).to_have_text("This stream is soft-deleted.")

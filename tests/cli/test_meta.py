@@ -29,7 +29,7 @@ def test_get_prints_the_stored_json(cli, server):
     ("data", "is_json", "problem"),
     [
         (b"not json", True, "no JSON: Expecting value"),
-        (b'{"$maxCount":"5"}', True, "$maxCount is no whole number"),
+        (b'{"$maxCount":"5"}', True, "$maxCount must be an integer"),
         (b'{"$maxCount":5}', False, "its event is not marked as JSON"),
     ],
 )

@@ -314,7 +314,7 @@ async def test_an_unreadable_gap_is_skipped_with_a_warning_after_a_while(caplog)
         assert await subscription.items(2) == [8, 9]
         assert GAP_TIMEOUT <= trio.current_time() - began < GAP_TIMEOUT + 1
         [record] = caplog.records
-        assert record.message.startswith("stream 's': pages do not come as far as what is pushed; going on with 8")
+        assert record.message.startswith("stream 's': events may have been skipped before 8")
         await subscription.push(10)
         assert await subscription.items(1) == [10]
 

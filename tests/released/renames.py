@@ -71,6 +71,16 @@ TEXTS = {
     "`python -m tests.faces.stubs`": "`python -m tests.bridge.stubs`",
     # A regular expression that names modules.
     "(faces|aio|blocking)": "(bridge|aio|blocking)",
+    # Quotations from messages.
+    "no StreamEventAppeared": "an event that cannot be decoded",
+    '"other fields" in warning': '"stored fields differ" in warning',
+    "is no whole number that a server can count": "must be an integer",
+    "is no whole number": "must be an integer",
+    "pages do not come as far as what is pushed; going on with": "events may have been skipped before",
+    "only the cluster's master": "only the cluster's leader",
+    "is no PersistentSubscriptionStreamEventAppeared": "cannot be decoded or has no id",
+    "which is no progress": "so the read makes no progress",
+    "' is no checkpoint": "' is not a checkpoint",
 }
 """Other text in tests, with its replacement."""
 

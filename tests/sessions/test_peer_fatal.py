@@ -165,7 +165,7 @@ async def test_a_page_without_progress_raises_protocol_error(*, backwards, autoj
     async with open_in_turn(scripted(command, same_page), good) as conn:
         events = conn.read_all(backwards=backwards)
         assert (await anext(events)).position.commit == 50
-        with pytest.raises(ProtocolError, match="which is no progress"):
+        with pytest.raises(ProtocolError, match="so the read makes no progress"):
             await anext(events)
         await check_alive(conn, good)
 

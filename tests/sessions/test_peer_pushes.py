@@ -28,9 +28,9 @@ def confirm_each(peer):
 @pytest.mark.parametrize(
     ("command", "payload", "text"),
     [
-        (Command.STREAM_EVENT_APPEARED, b"\xff", "no StreamEventAppeared"),
-        (Command.STREAM_EVENT_APPEARED, b"", "no StreamEventAppeared"),
-        (Command.STREAM_EVENT_APPEARED, appeared(1).SerializeToString() * 2, "no StreamEventAppeared"),
+        (Command.STREAM_EVENT_APPEARED, b"\xff", "an event that cannot be decoded"),
+        (Command.STREAM_EVENT_APPEARED, b"", "an event that cannot be decoded"),
+        (Command.STREAM_EVENT_APPEARED, appeared(1).SerializeToString() * 2, "an event that cannot be decoded"),
         (Command.PONG, b"", "PONG came to a subscription"),
         (0x99, b"", "0x99 came to a subscription"),
         (Command.SUBSCRIPTION_DROPPED, b"\xff", "no SubscriptionDropped"),
@@ -118,7 +118,7 @@ async def test_good_events_in_one_chunk_with_garbage(bad, autojump_clock):
             peer.send_bytes(b"".join(frames))
             assert [(await anext(events)).number for _ in range(2)] == [0, 1]
             for _ in range(2):
-                with trio.fail_after(1), pytest.raises(ProtocolError, match="no StreamEventAppeared"):
+                with trio.fail_after(1), pytest.raises(ProtocolError, match="an event that cannot be decoded"):
                     await anext(events)
             await check_alive(conn, good)
 

@@ -159,7 +159,7 @@ GOOD = delivery(7).SerializeToString()
     ids=range(7),
 )
 def test_one_invalid_payload_rejects_the_batch(wrong):
-    with pytest.raises(ProtocolError, match="is no PersistentSubscriptionStreamEventAppeared"):
+    with pytest.raises(ProtocolError, match="cannot be decoded or has no id"):
         decode_events([GOOD, wrong, GOOD])
 
 

@@ -109,7 +109,7 @@ def test_a_page_of_a_stream_without_progress_is_refused(page, good, bad):
     for following in good:
         assert answer(page, next_event_number=following).next == following
     for following in bad:
-        with pytest.raises(ProtocolError, match=f"continues at {following}, which is no progress"):
+        with pytest.raises(ProtocolError, match=f"continues at {following}, so the read makes no progress"):
             answer(page, next_event_number=following)
         assert answer(page, next_event_number=following, is_end_of_stream=True).is_end
 

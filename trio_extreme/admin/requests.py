@@ -112,7 +112,7 @@ class AdminRequest:
 
 def not_leader(action: str, endpoint: tuple[str, int] | None) -> NotMaster:
     where = f", which is at {endpoint[0]}:{endpoint[1]}: connect there" if endpoint else ""
-    return NotMaster(f"{action}: only the cluster's master (leader) does this{where}", endpoint)
+    return NotMaster(f"{action}: only the cluster's leader does this{where}", endpoint)
 
 
 def escape(argument: str, name: str) -> str:

@@ -112,7 +112,7 @@ def refuse_check(_: CheckLeader, asked: int, command: int, payload: bytes) -> No
 
 def decode_events(bodies: Sequence[bytes]) -> GroupColumns:
     """Raises `ProtocolError` if a payload is no event, or has no id, so that it could not be acked."""
-    error = ProtocolError("a pushed frame is no PersistentSubscriptionStreamEventAppeared")
+    error = ProtocolError("the peer pushed an event that cannot be decoded or has no id")
     try:
         # Concatenated, the payloads are one valid message, and decoding that takes a fifth of the time.
         batch = schema.PersistentSubscriptionStreamEventsAppeared.FromString(b"".join(bodies))

@@ -240,7 +240,7 @@ def _check_count(received: int, count: int) -> None:
 
 def _no_progress(following: object) -> ProtocolError:
     """Return the error for a page after which reading would continue where it began, for ever."""
-    return ProtocolError(f"the peer sent a page that continues at {following}, which is no progress")
+    return ProtocolError(f"the peer sent a page that continues at {following}, so the read makes no progress")
 
 
 # --- the probe for filters

@@ -87,7 +87,7 @@ def decode_events(bodies: Sequence[bytes]) -> tuple[Sequence[schema.ResolvedEven
     if len(messages) == len(bodies):
         return messages, None
     readable = takewhile(lambda events: len(events) == 1, map(_parse_events, bodies))
-    return [events[0] for events in readable], ProtocolError("a pushed frame is no StreamEventAppeared")
+    return [events[0] for events in readable], ProtocolError("the peer pushed an event that cannot be decoded")
 
 
 def _parse_events(joined: bytes) -> Sequence[schema.ResolvedEvent]:
