@@ -1,4 +1,4 @@
-"""`python -m benchmarks.publish`: writes the output of the benchmarks into docs/reference/benchmarks.md.
+"""`python -m benchmarks.publish`: writes the output of the benchmarks into benchmarks/README.md.
 
 The page marks the place of each output with two comments, the first of which has the command. If a command has
 several places, it runs once, and each place gets one of its tables.
@@ -17,7 +17,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
-PAGE = ROOT / "docs/reference/benchmarks.md"
+PAGE = ROOT / "benchmarks/README.md"
 _END = "<!-- end of output -->\n"
 _OUTPUT = re.compile(rf"(<!-- output of: python -m ([^\n]+) -->\n).*?{_END}", re.DOTALL)
 _BEFORE_TABLE = re.compile(r"\n\n(?=\|)")

@@ -1,1 +1,1 @@
-"""A web service with accounts: `python -m examples.service`. docs/reference/examples.md explains it."""
+"""A web service with accounts: `python -m examples.service`. docs/guides/web-services.md explains it."""

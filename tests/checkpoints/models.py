@@ -27,7 +27,7 @@ def blocks_of(page, language):
 
 @cache
 def store_of_the_guide():
-    (source,) = [code for code in blocks_of("own-stores", "python") if "class Alchemy" in code]
+    (source,) = [code for code in blocks_of("other-stores", "python") if "class Alchemy" in code]
     names = {"trio": trio}
     exec(source, names)  # noqa: S102 - our own guide
     return names["AlchemyCheckpoints"]

@@ -18,7 +18,7 @@ from trio_extreme.messages import Command
 
 pytestmark = [pytest.mark.usefixtures("autojump_clock"), pytest.mark.parametrize("version", ["23.10", "26.1"])]
 
-PAGE = Path(__file__).parents[2] / "docs/guides/bulk-loads.md"
+PAGE = Path(__file__).parents[2] / "docs/guides/appends-and-reads.md"
 (LOOP,) = [
     block for block in re.findall(r"```python\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL) if "while" in block
 ]

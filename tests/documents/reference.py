@@ -49,11 +49,11 @@ MODULES = {
     "testing": "[Helpers for tests](../guides/testing.md). The pytest fixtures need no import.",
     "testing.aio": "[Helpers for tests](../guides/testing.md#unit-test-a-handler) under asyncio.",
     "testing.blocking": "[Helpers for tests](../guides/testing.md#unit-test-a-handler) of blocking code.",
-    "checkpoints": "For [checkpoint stores of your own](../guides/own-stores.md).",
-    "checkpoints.sqlalchemy": "For [read models through SQLAlchemy](../guides/orm.md#sqlalchemy).",
-    "checkpoints.django": "For [read models through Django](../guides/orm.md#django).",
+    "checkpoints": "For [checkpoint stores of your own](../guides/other-stores.md).",
+    "checkpoints.sqlalchemy": "For [read models through SQLAlchemy](../guides/sqlalchemy.md).",
+    "checkpoints.django": "For [read models through Django](../guides/django.md).",
     "copying": "For [migrating to another server](../operations/migration.md).",
-    "telemetry": "[OpenTelemetry](../operations/observability.md#opentelemetry), with the extra `otel`.",
+    "telemetry": "[OpenTelemetry](../operations/monitoring.md#opentelemetry), with the extra `otel`.",
 }
 """The other public modules, each with its introduction."""
 

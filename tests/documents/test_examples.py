@@ -37,7 +37,7 @@ BLOCK = re.compile(r"^```(python|text|toml)\n(.*?)^```$", re.DOTALL | re.MULTILI
 TEMPLATE = BLOCK.search((ROOT / "docs/index.md").read_text("utf-8"))[2]
 PLACEHOLDER = "await conn.ping()  # the example goes here"
 MINUTE = 60
-NEED_SERVICES = ("asyncio", "changes", "version-details")
+NEED_SERVICES = ("asyncio", "versioned-deploys", "version-details")
 
 
 def examples_of(page):
@@ -161,7 +161,7 @@ def test_the_tests_of_a_page_pass(page, folder, capsys):
 
 def test_no_test_that_needs_a_service_is_forgotten():
     """Run a new one twice on the same database, in test_web_services.py or test_versions.py, and then count it here."""
-    tested = {"asyncio": 4, "changes": 2, "version-details": 2}
+    tested = {"asyncio": 4, "versioned-deploys": 2, "version-details": 2}
     assert {page.stem: len(shown_tests(page)) for page in PAGES if page.stem in NEED_SERVICES} == tested
 
 
@@ -185,8 +185,8 @@ def with_postgres(page):
 
 
 def test_each_program_with_postgres_has_a_test_below():
-    # test_versions.py runs that of changes.md.
-    tested = {"read-models": 2, "changes": 1}
+    # test_versions.py runs that of versioned-deploys.md.
+    tested = {"read-models": 2, "versioned-deploys": 1}
     assert {page.stem: len(with_postgres(page)) for page in PAGES if with_postgres(page)} == tested
 
 

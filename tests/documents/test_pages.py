@@ -52,7 +52,7 @@ def test_the_arguments_that_a_cluster_lacks_are_listed():
 
 
 def test_every_version_is_listed():
-    page = read_page("versions")
+    page = read_page("embedded")
     rows = re.findall(r"^\| `([0-9.]+)` \| ([0-9.]+) \|", page, re.MULTILINE)
     assert rows == [(version.short, version.name) for version in ALL_VERSIONS.values()]
 
@@ -62,7 +62,7 @@ def test_every_logger_is_listed():
     loggers = set(
         re.findall(r'^(?:logger = logging.getLogger\(|_LOGGER_NAME = )"(trio_extreme\.\w+)"', sources, re.MULTILINE)
     )
-    assert set(re.findall(r"^\| `(trio_extreme\.\w+)` \|", read_page("observability"), re.MULTILINE)) == loggers
+    assert set(re.findall(r"^\| `(trio_extreme\.\w+)` \|", read_page("monitoring"), re.MULTILINE)) == loggers
 
 
 @pytest.mark.parametrize(
@@ -90,8 +90,8 @@ def anchors_of(page):
         "docs/internals/architecture.md",
         "docs/internals/tasks.md",
         "docs/internals/reliance.md",
-        "docs/reference/versions.md",
-        "docs/reference/benchmarks.md",
+        "docs/reference/compatibility.md",
+        "benchmarks/README.md",
     ],
 )
 def test_named_files_exist(page):

@@ -96,7 +96,7 @@ async def test_a_node_with_a_clock_and_a_seed_writes_the_same_log(autojump_clock
 async def test_resolving_the_links_of_the_log_repeats_events_unless_a_filter_names_the_streams(
     autojump_clock, filter_, times
 ):
-    """docs/reference/listener-details.md."""
+    """docs/guides/listeners.md."""
 
     async def handle(event):
         types.append(event.type)

@@ -1,4 +1,4 @@
-"""What docs/reference/in-place-changes.md says about repairing a read model, and about what does not repair it."""
+"""What docs/operations/in-place-changes.md says about repairing a read model, and about what does not repair it."""
 
 import re
 

@@ -1,4 +1,4 @@
-"""The services of docs/operations/changes.md, through deploys and rollbacks. The tables must equal the events."""
+"""The services of docs/operations/versioned-deploys.md, through deploys and rollbacks. The tables must equal the events."""
 
 import asyncio
 import re
@@ -42,14 +42,14 @@ HANGING = ("    db.defer(", "    await __import__('asyncio').Event().wait()\n   
 NO_GRACE = ("start_timeout=30", "start_timeout=30, grace=0")
 ASYNCPG = ("postgresql+psycopg", "postgresql+asyncpg")
 
-(CONFTEST,) = [source for kind, source, _ in examples_of(find_page("asyncio")) if kind == "conftest"]
+(CONFTEST,) = [source for kind, source, _ in examples_of(find_page("web-services")) if kind == "conftest"]
 
 
 # --- in processes of their own
 
 
 @pytest.mark.parametrize(
-    ("files", "changes", "is_pooled"),
+    ("files", "versioned-deploys", "is_pooled"),
     [
         pytest.param(PSYCOPG, [], False, id="psycopg"),
         pytest.param(DJANGO, [], False, id="django"),
@@ -170,7 +170,7 @@ def test_the_migrations_of_django_leave_the_tables_of_earlier_releases_alone(rel
 @pytest.mark.long
 @pytest.mark.parametrize("has_constraint", [False, True])
 def test_only_without_a_constraint_can_a_customer_of_an_idle_version_be_deleted(release, shop, has_constraint):
-    (key,) = re.findall(r"`(models\.ForeignKey.*?)`", find_page("changes").read_text("utf-8"))
+    (key,) = re.findall(r"`(models\.ForeignKey.*?)`", find_page("versioned-deploys").read_text("utf-8"))
     if has_constraint:
         key = "models.ForeignKey(Customer, models.CASCADE)"
     changes = [
@@ -334,7 +334,7 @@ def test_a_developer_keeps_the_number_and_uses_a_fresh_database(shop, monkeypatc
 
 
 @pytest.mark.parametrize(
-    "changes",
+    "versioned-deploys",
     [
         [("item TEXT", "item CITEXT"), ("COUNT = ", detail_with("extensions") + "COUNT = ")],
         [("item TEXT", "item extensions.citext")],

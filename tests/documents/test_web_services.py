@@ -23,8 +23,8 @@ def programs_of(page):
 
 
 def test_each_web_service_has_a_command():
-    # test_versions.py runs that of changes.md.
-    tested = dict.fromkeys([*COMMANDS, "changes"], 1)
+    # test_versions.py runs that of versioned-deploys.md.
+    tested = dict.fromkeys([*COMMANDS, "versioned-deploys"], 1)
     assert {page.stem: len(programs_of(page)) for page in PAGES if programs_of(page)} == tested
 
 

@@ -1,4 +1,4 @@
-"""The code of docs/operations/changes.md and its reference page, and that of 0.9.0, for the tests that follow them."""
+"""The code of docs/operations/versioned-deploys.md and its reference page, and that of 0.9.0, for the tests that follow them."""
 
 import re
 import sys
@@ -22,7 +22,7 @@ _FORMER_BLOCKS = re.findall(
 )
 
 
-def block_with(text, language="py", page="changes"):
+def block_with(text, language="py", page="versioned-deploys"):
     (block,) = [block for block in blocks_of(page, language) if text in block]
     return dedent(block)
 

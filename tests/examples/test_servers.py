@@ -1,4 +1,4 @@
-"""Each row of the table of servers in docs/reference/asyncio-and-blocking.md, with the real program."""
+"""Each row of the table of servers in docs/guides/blocking.md, with the real program."""
 
 from concurrent.futures import ThreadPoolExecutor
 

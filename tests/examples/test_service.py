@@ -1,4 +1,4 @@
-"""The service of docs/reference/examples.md, run as that page says."""
+"""The service of docs/guides/web-services.md, run as that page says."""
 
 import os
 import re

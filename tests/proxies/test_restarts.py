@@ -81,7 +81,7 @@ class Load:
             await trio.sleep(0.05)
 
     async def load_in_bulk(self):
-        """The loop of docs/guides/bulk-loads.md."""
+        """The loop of docs/guides/appends-and-reads.md."""
         for first in count(step=10):
             appends = [te.NewAppend("bulk", new_events(1), expected=number - 1) for number in range(first, first + 10)]
             rest = appends

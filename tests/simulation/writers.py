@@ -224,7 +224,7 @@ class Churner(Workload):
     """Writes to a stream that keeps only its last event, so that scavenges leave runs of missing events in the log.
 
     Between them are events that stay, in a second stream of the same category. The first event is one of these, because
-    a client cannot notice every cut of an index that begins with a run (docs/reference/subscription-details.md).
+    a client cannot notice every cut of an index that begins with a run (docs/guides/secondary-indexes.md).
     """
 
     async def run(self) -> None:

@@ -3,7 +3,7 @@
 Each seed is played twice, on two nodes of a version that has both protocols. A step draws its arguments from its own
 random numbers and from earlier results, so the first difference is the cause of all later ones.
 
-What gRPC cannot say is left out, and docs/reference/versions.md has the same list:
+What gRPC cannot say is left out, and docs/reference/compatibility.md has the same list:
 
 - `StreamNotFound.last_number`.
 - Where the next event will be. So the values of `head()` differ, but not what is read from them.

@@ -1,4 +1,4 @@
-"""OpenTelemetry traces and metrics. Needs the extra `otel`. docs/reference/telemetry.md lists them."""
+"""OpenTelemetry traces and metrics. Needs the extra `otel`. docs/operations/monitoring.md lists them."""
 
 from trio_extreme.model.extras import is_installed
 
