@@ -1,4 +1,4 @@
-"""Takes SQL, commands and options from the upgrade guides, so that a test runs what a reader would copy."""
+"""Takes SQL, commands and options from the upgrade guide, so that a test runs what a reader would copy."""
 
 import re
 
@@ -7,7 +7,7 @@ from tests.documents.pages import read_page
 
 def code_in_step(symptom):
     """Return the code in "what to do" of the one row that has this text in "how to tell"."""
-    pages = read_page("upgrading")
-    rows = re.findall(r"^\| [^|]+ \| ([^|]+) \| ([^|]+) \|$", pages, re.MULTILINE)
+    page = read_page("upgrading")
+    rows = re.findall(r"^\| [^|]+ \| ([^|]+) \| ([^|]+) \|$", page, re.MULTILINE)
     (step,) = [step for how_to_tell, step in rows if symptom in how_to_tell]
     return re.findall(r"`([^`]+)`", step)
