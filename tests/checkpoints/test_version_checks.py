@@ -10,7 +10,7 @@ import sqlalchemy as sa
 import trio
 
 from tests.checkpoints.drivers import ALCHEMY, DRIVERS, Alchemy, Own, each_driver, replicas
-from tests.documents.versioned import detail_with
+from tests.documents.versioned import block_with
 from tests.support.helpers import new_events
 from tests.support.versions import SETUP, add_role, catch_up, shop
 from trio_extreme import (
@@ -411,7 +411,7 @@ def test_a_handler_reaches_a_business_table_only_after_its_namesake_is_renamed(d
 
 def test_the_guard_of_the_manual_gives_each_version_its_constraint(shop):
     for number in "122":
-        shop.build(number=number, setup=f"{SETUP}; {detail_with('conrelid', 'sql')}")
+        shop.build(number=number, setup=f"{SETUP}; {block_with('conrelid', 'sql')}")
         with pytest.raises(psycopg.errors.CheckViolation):
             shop.query(f"INSERT INTO reports_v{number}.sales VALUES ('')")
 

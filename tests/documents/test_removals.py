@@ -96,7 +96,7 @@ async def test_a_misspelled_version_drops_nothing(shop):
 
 
 async def test_a_rename_and_its_rollback_apply_each_event_once(shop, dsn):
-    rename = block_with("revenue", "sql")
+    rename = block_with("revenue", "sql", "in-place-changes")
     await shop.run_once()
     query(dsn, rename)
     await shop.run_once(name="revenue")
@@ -106,7 +106,7 @@ async def test_a_rename_and_its_rollback_apply_each_event_once(shop, dsn):
 
 async def test_a_retired_listener_that_returns_applies_each_event_once(shop, dsn):
     async with shop.replicas():
-        assert await run_command("remove", dsn, "--yes") == 1
-    assert await run_command("remove", dsn, "--yes") == 0
+        assert await run_command("remove", dsn, "--yes", page="in-place-changes") == 1
+    assert await run_command("remove", dsn, "--yes", page="in-place-changes") == 0
     query(dsn, "DROP TABLE sales")
     await shop.run_once()

@@ -6,6 +6,7 @@ import shlex
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, asynccontextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -24,7 +25,6 @@ from tests.documents.versioned import (
     SQLALCHEMY,
     STORE,
     block_with,
-    detail_with,
     edited,
     run_command,
 )
@@ -49,7 +49,7 @@ ASYNCPG = ("postgresql+psycopg", "postgresql+asyncpg")
 
 
 @pytest.mark.parametrize(
-    ("files", "versioned-deploys", "is_pooled"),
+    ("files", "changes", "is_pooled"),
     [
         pytest.param(PSYCOPG, [], False, id="psycopg"),
         pytest.param(DJANGO, [], False, id="django"),
@@ -107,7 +107,7 @@ def test_dead_letters_fail_the_release_step(release, shop, files):
 
 @pytest.mark.parametrize(
     ("files", "test"),
-    [(PSYCOPG, block_with("def test_", "python")), (SQLALCHEMY, detail_with("Session() as db"))],
+    [(PSYCOPG, block_with("def test_", "python")), (SQLALCHEMY, block_with("Session() as db", page="testing"))],
     ids=["psycopg", "sqlalchemy"],
 )
 def test_the_tests_pass_twice_and_notice_an_edit(release, shop, files, test):
@@ -126,7 +126,7 @@ def test_the_tests_pass_twice_and_notice_an_edit(release, shop, files, test):
 def test_the_unit_test_for_django_passes_twice(release, shop, monkeypatch, has_version):
     monkeypatch.setenv("TRIO_EXTREME_URL", "esdb://127.0.0.1:1?tls=false")
     service = release(DJANGO, "1")
-    service.save({"reports/tests.py": detail_with("setUpModule")})
+    service.save({"reports/tests.py": block_with("setUpModule", page="testing")})
     if not has_version:
         service.save({"reports/models.py": DJANGO["reports/models.py"].partition("    class Meta")[0]})
         service.edit(("version=VERSION, setup=[Sale]", ""), ("def setUpModule", "def omitted"))
@@ -234,7 +234,7 @@ def test_a_release_step_with_a_full_queue_fails(shop, monkeypatch):
 
 
 def test_a_replica_with_a_limited_wait_serves_stale_answers(shop):
-    define = ("@aio.lifespan", edited(detail_with("wait_for"), ("60", "0.1")) + "@aio.lifespan")
+    define = ("@aio.lifespan", edited(block_with("wait_for"), ("60", "0.1")) + "@aio.lifespan")
     call = ("listener.catch_up()\n        yield", "try_to_catch_up(listener)\n        yield")
 
     async def main():
@@ -334,9 +334,9 @@ def test_a_developer_keeps_the_number_and_uses_a_fresh_database(shop, monkeypatc
 
 
 @pytest.mark.parametrize(
-    "versioned-deploys",
+    "changes",
     [
-        [("item TEXT", "item CITEXT"), ("COUNT = ", detail_with("extensions") + "COUNT = ")],
+        [("item TEXT", "item CITEXT"), ("COUNT = ", block_with("extensions") + "COUNT = ")],
         [("item TEXT", "item extensions.citext")],
         [("item TEXT", "item CITEXT")],
     ],
@@ -361,7 +361,7 @@ def test_default_privileges_let_another_role_monitor_a_later_version(shop, add_r
     service = add_role("service", is_service=True)
     monitor = add_role("monitor")
     monkeypatch.setenv("DATABASE_URL", service)
-    query(service, detail_with("PRIVILEGES", "sql"))
+    query(service, block_with("PRIVILEGES", "sql"))
     shop.order(1)
     run(main())
 
@@ -378,7 +378,8 @@ def test_a_service_without_versions_adopts_them(shop, caplog):
         async with replica("1", named), replica("1", named) as new:
             async with replica(*unversioned) as rolled_back:
                 assert dict(rolled_back.sales()) == dict(new.sales()) == shop.fold()
-            assert await asyncio.to_thread(trio.run, run_command, "remove", shop.dsn, "--yes") == 0
+            remove = partial(run_command, "remove", shop.dsn, "--yes", page="in-place-changes")
+            assert await asyncio.to_thread(trio.run, remove) == 0
             shop.query("DROP TABLE sales")
             await asyncio.to_thread(shop.order, 1)
             await new.listener.catch_up()

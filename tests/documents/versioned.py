@@ -1,4 +1,4 @@
-"""The code of docs/operations/versioned-deploys.md and its reference page, and that of 0.9.0, for the tests that follow them."""
+"""The code of docs/operations/versioned-deploys.md, and that of 0.9.0, for the tests that follow them."""
 
 import re
 import sys
@@ -27,10 +27,6 @@ def block_with(text, language="py", page="versioned-deploys"):
     return dedent(block)
 
 
-def detail_with(text, language="py"):
-    return block_with(text, language, "version-details")
-
-
 def former_block_with(text):
     (block,) = [block for block in _FORMER_BLOCKS if text in block]
     return block
@@ -49,9 +45,9 @@ def sql_to_drop(schema):
     return edited(former_block_with("DROP SCHEMA"), ("reports_v1", schema))
 
 
-async def run_command(word, dsn, *more):
+async def run_command(word, dsn, *more, page="versioned-deploys"):
     """Run the page's command line that has this word, and return its exit code."""
-    line = block_with(word, "sh").splitlines()[-1]
+    line = block_with(word, "sh", page).splitlines()[-1]
     _, *arguments = re.sub(r"postgresql://\S+", dsn, line).split()
     command = [sys.executable, "-m", "trio_extreme", *arguments, *more]
     return (await trio.run_process(command, cwd=ROOT, check=False)).returncode
