@@ -26,7 +26,7 @@ from trio_extreme.embedded.network.memory import memory_connection
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
-MANUAL = Path(__file__).parents[2] / "docs/reference/settings.md"
+MANUAL = Path(__file__).parents[2] / "docs/operations/tls.md"
 DOTNET = "ConnectTo=tcp://db:1113;"
 
 
