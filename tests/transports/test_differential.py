@@ -3,11 +3,11 @@
 Each seed is played twice, on two nodes of a version that has both protocols. A step draws its arguments from its own
 random numbers and from earlier results, so the first difference is the cause of all later ones.
 
-What gRPC cannot say is left out, and docs/reference/compatibility.md has the same list:
+Known differences are left out, and docs/reference/compatibility.md has the same list:
 
 - `StreamNotFound.last_number`.
 - Where the next event will be. So the values of `head()` differ, but not what is read from them.
-- New events below a `truncate_before` that was set in advance. Subscriptions over TCP get them.
+- New events below a `truncate_before` that was set in advance. Only over TCP can `subscribe` omit them.
 
 In turn, TCP has no `WrongExpectedVersion.actual` for a delete, and keeps the order of appends only for admins.
 """
