@@ -1,0 +1,43 @@
+"""The listeners of docs/operations/replicas.md and partitions.md, on a server that other programs use too."""
+
+import sys
+from types import ModuleType
+
+import pytest
+import trio
+
+from tests.checkpoints.models import blocks_of
+from tests.support.postgres import dsn, postgres
+from trio_extreme import NewEvent, open_connection, run_listeners
+from trio_extreme.embedded import open_node
+
+__all__ = ["dsn", "postgres"]
+
+pytestmark = [pytest.mark.slow, pytest.mark.postgres]
+
+
+@pytest.fixture
+def sales(dsn, monkeypatch):
+    module = ModuleType("sales")
+    monkeypatch.setenv("DATABASE_URL", dsn)
+    monkeypatch.setitem(sys.modules, "sales", module)
+    (program,) = [block for block in blocks_of("read-models", "python") if "DATABASE_URL" in block]
+    exec(program, vars(module))  # noqa: S102 - an example of the manual
+    return module
+
+
+@pytest.mark.parametrize("page", ["replicas", "partitions"])
+async def test_the_strict_handlers_get_no_events_of_other_programs(page, sales):
+    (block,) = blocks_of(page, "py")
+    async with (
+        open_node(port=None, version="26.1") as node,
+        open_connection(node.settings, connect=node.connect) as conn,
+    ):
+        names = {"conn": conn}
+        exec(block.partition("async with")[0], names)  # noqa: S102 - an example of the manual
+        await conn.append("invoices-1", NewEvent.json("InvoiceSent", {}))
+        result = await conn.append("orders-ana", NewEvent.json("OrderPlaced", {"item": "tea"}))
+        with trio.fail_after(60):
+            async with run_listeners(names["listener"]):
+                await names["listener"].reached(result)
+    assert sales.read_sales() == [("tea", 1)]
