@@ -20,7 +20,9 @@ pytestmark = [pytest.mark.usefixtures("autojump_clock"), pytest.mark.parametrize
 
 PAGE = Path(__file__).parents[2] / "docs/guides/appends-and-reads.md"
 (LOOP,) = [
-    block for block in re.findall(r"```python\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL) if "while" in block
+    block
+    for block in re.findall(r"```python\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)
+    if "except AppendsFailed" in block
 ]
 
 
