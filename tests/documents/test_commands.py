@@ -152,7 +152,7 @@ USES = {
     "execute": [],
     "ping": [lambda conn: conn.ping()],
     "statistics": [lambda conn: conn.statistics()],
-    "versioned-deploys": [lambda conn: conn.changes()],
+    "changes": [lambda conn: conn.changes()],
     "append": [lambda conn: conn.append("s", new_events(1))],
     "append_many": [lambda conn: conn.append_many([NewAppend("s", new_events(1))])],
     "keeps_order": [],
