@@ -110,6 +110,16 @@ protocol](../internals/protocol.md#21-commands) says which commands `execute` se
 """
 
 
+@dataclasses.dataclass
+class Described:
+    """What has a heading on the page."""
+
+    #: The module and name of each class, function and constant.
+    names: set[tuple[str, str]]
+    #: For the signature and docstring of a method, the name of the first class that has it.
+    methods: dict[tuple[str, str], str]
+
+
 def reference():
     """Return the text of the page."""
     top = exports_of(PACKAGE)
@@ -117,7 +127,7 @@ def reference():
     sections = {title: definitions for title, definitions in sections.items() if definitions}
     titles = [*sections, *(f"{PACKAGE}.{module}" for module in [*FACES, *MODULES, "messages"])]
     blocks = [HEAD, first_names(), "All sections: " + ", ".join(link(title, title) for title in titles) + "."]
-    described = {(each.module, each.name) for each in top}
+    described = Described(names={(each.module, each.name) for each in top}, methods={})
     for title, definitions in sections.items():
         blocks.append(f"## {title}")
         for definition in definitions:
@@ -172,16 +182,16 @@ def describe_face(module, introduction, own_names, described):
 
 def describe_module(module, described):
     definitions = exports_of(f"{PACKAGE}.{module}")
-    if repeated := [f"`{each.name}`" for each in definitions if (each.module, each.name) in described]:
+    if repeated := [f"`{each.name}`" for each in definitions if (each.module, each.name) in described.names]:
         yield f"It also exports {', '.join(repeated)}, as described above."
-    definitions = [each for each in definitions if (each.module, each.name) not in described]
-    described.update((each.module, each.name) for each in definitions)
+    definitions = [each for each in definitions if (each.module, each.name) not in described.names]
+    described.names.update((each.module, each.name) for each in definitions)
     for definition in definitions:
         yield from describe(definition, described)
 
 
 def describe(definition, described):
-    """Yield the blocks of Markdown for a name. `described` has the module and name of all that have a heading."""
+    """Yield the blocks of Markdown for a name."""
     yield f"### `{definition.name}`"
     if isinstance(definition.node, ast.ClassDef):
         yield from describe_class(definition, described)
@@ -212,10 +222,25 @@ def describe_class(kind, described):
     methods = [member for member in members if is_method(member)]
     if attributes := [member for member in members if not is_method(member)]:
         yield "\n".join(attribute_line(attribute) for attribute in attributes)
+    yield from describe_methods(kind, methods, described)
+
+
+def describe_methods(kind, methods, described):
+    """Yield a description of each method, or a link if an earlier class has the same signature and docstring."""
+    links = {}
+    blocks = []
     for method in methods:
         name = f"{kind.name}.{method.name}"
         is_static = method.decorators & {"classmethod", "staticmethod"}
-        yield from (f"#### `{name}`", code(signature(method, name if is_static else method.name)), prose(method.doc))
+        description = (code(signature(method, name if is_static else method.name)), prose(method.doc))
+        owner = described.methods.setdefault(description, kind.name)
+        if owner == kind.name:
+            blocks += [f"#### `{name}`", *description]
+        else:
+            links.setdefault(owner, []).append(link(f"`{method.name}`", f"{owner}.{method.name}"))
+    for owner, shared in links.items():
+        yield fill(f"Methods that are described under `{owner}`: {', '.join(shared)}.", 120)
+    yield from blocks
 
 
 def constructor_of(kind):
@@ -246,7 +271,7 @@ def members_and_bases(kind, described):
     """Return the members that no other heading covers, and the names of the bases that have one."""
     members, names = {}, []
     for base in bases_of(kind):
-        if (base.module, base.name) in described or find(PACKAGE, base.name) == base:
+        if (base.module, base.name) in described.names or find(PACKAGE, base.name) == base:
             names.append(base.name)
         else:
             inherited, more = members_and_bases(base, described)

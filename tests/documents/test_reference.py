@@ -60,3 +60,14 @@ def test_signatures_show_how_to_call(text, start):
 @pytest.mark.parametrize("name", ["lease", "SqliteTransaction.end", "next_list", "next_with_notices", "chooser"])
 def test_internals_are_left_out(text, name):
     assert re.findall(rf"^(?:#+|-) `(?:\w+\.)?{name}\b", text, re.MULTILINE) == []
+
+
+def test_identical_methods_are_described_once(text):
+    descriptions = re.findall(r"^#### [^\n]+\n(.+?)(?=^##)", text, re.MULTILINE | re.DOTALL)
+    assert len(descriptions) == len(set(descriptions)) > 100
+
+
+def test_a_class_links_to_the_methods_that_it_shares(text):
+    section = text.partition("\n### `SqliteTransaction`\n")[2].partition("\n##")[0]
+    assert "[`defer`](#postgrestransactiondefer)" in section
+    assert "\n#### `PostgresTransaction.defer`\n" in text
