@@ -1,5 +1,6 @@
 """The reference pages have everything that there is."""
 
+import ast
 import inspect
 import re
 from dataclasses import fields
@@ -8,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import trio_extreme
-from tests.documents.pages import MANUAL, PAGES, ROOT, find_page, read_page
+from tests.documents.pages import MANUAL, PAGES, ROOT, read_page
 from trio_extreme import Acl, PersistentSettings, Settings, StreamMetadata, TrioExtremeError
 from trio_extreme.embedded import open_cluster, open_node
 from trio_extreme.embedded.versions import ALL_VERSIONS
@@ -75,9 +76,14 @@ def test_link_targets_exist(page):
         assert not anchor or anchor in anchors_of(linked), f"{target}#{anchor}"
 
 
+def headings_of(page):
+    prose = re.sub(r"^```.*?^```$", "", page.read_text("utf-8"), flags=re.DOTALL | re.MULTILINE)
+    return re.findall(r"^#+ (.+)$", prose, re.MULTILINE)
+
+
 def anchors_of(page):
     text = page.read_text("utf-8")
-    titles = re.findall(r"^#+ (.+)$", text, re.MULTILINE)
+    titles = headings_of(page)
     explicit = set(re.findall(r'<a id="([\w-]+)">', text))
     return explicit | {re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-") for title in titles}
 
@@ -110,19 +116,64 @@ def test_the_index_links_to_every_page():
     assert linked == {page.relative_to(ROOT / "docs").as_posix() for page in MANUAL} - {"index.md"}
 
 
-def test_links_to_the_sections_that_have_left_the_upgrade_guide_still_work():
-    moved = {anchor for anchor in anchors_of(find_page("upgrading-older")) if not anchor.startswith("upgrading")}
-    assert moved <= anchors_of(find_page("upgrading"))
-
-
-def test_the_pages_that_the_sources_name_exist():
-    files = [*(ROOT / "trio_extreme").rglob("*.py"), *(ROOT / "examples").rglob("*.py"), *PAGES]
-    named = {name for file in files for name in re.findall(r"(?<![\w/])docs/[\w/-]+\.md", file.read_text("utf-8"))}
-    assert len(named) > 10
-    assert {name for name in named if not (ROOT / name).exists()} == set()
-
-
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_a_link_to_an_example_leads_to_its_code(page):
     """The `__init__.py` of an example has only a docstring, so the link must name the folder."""
     assert "__init__.py)" not in page.read_text("utf-8")
+
+
+def test_each_release_links_to_its_own_upgrade_steps():
+    """Both files begin with the newest release. Nobody upgrades to the first, and others may need no steps."""
+    linked = []
+    for section in (ROOT / "CHANGELOG.md").read_text("utf-8").split("\n## ")[1:]:
+        anchors = set(re.findall(r"\[the\s+upgrade\s+steps\]\(docs/upgrading\.md#?([\w-]*)\)", section))
+        if release := re.match(r"(\d+)\.(\d+)", section):
+            assert anchors <= {f"upgrade-to-{release[1]}{release[2]}"}, release[0]
+        linked += anchors
+    releases = re.findall(r"^## Upgrade to (\d+)\.(\d+)$", read_page("upgrading"), re.MULTILINE)
+    assert list(dict.fromkeys(linked)) == [f"upgrade-to-{major}{minor}" for major, minor in releases]
+
+
+def references_in(file):
+    """Return the heading, path and anchor of each `"Heading" in docs/page.md#anchor`. Only the path is required."""
+    source = file.read_text("utf-8")
+    if ".md" not in source:
+        return set()
+    texts = [source]
+    if file.suffix == ".py":
+        # The parser joins the parts of a message that spans several lines.
+        texts = [str(node.value) for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Constant)]
+        texts.append(" ".join(re.findall(r"#:? (.*)", source)))
+    pattern = r'(?:"([^"]+)" (?:in|of) `?)?(?<![\w/])(docs/[\w/-]+\.md)(?:#([\w-]+))?'
+    return {found for text in texts for found in re.findall(pattern, " ".join(text.split()))}
+
+
+def test_the_pages_and_headings_that_the_sources_name_exist():
+    files = [*(ROOT / "trio_extreme").rglob("*.py"), *(ROOT / "examples").rglob("*.py"), *ROOT.glob("*.py"), *PAGES]
+    references = [(file, *reference) for file in files for reference in references_in(file)]
+    assert any(heading for _, heading, _, _ in references)
+    missing = []
+    for file, heading, path, anchor in references:
+        page = ROOT / path
+        if not page.exists():
+            missing.append(f"{file}: {path}")
+        elif heading and heading not in headings_of(page):
+            missing.append(f'{file}: "{heading}" in {path}')
+        elif anchor and anchor not in anchors_of(page):
+            missing.append(f"{file}: {path}#{anchor}")
+    assert missing == []
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        """warn('see "Parked '\n     f'links" in docs/guides/'\n     f'listeners.md for {name}')""",
+        '''"""See "Parked links"\n    in `docs/guides/listeners.md`."""''',
+        """# See "Parked links" in\n# docs/guides/listeners.md.""",
+    ],
+    ids=["message", "docstring", "comment"],
+)
+def test_a_reference_is_found_across_lines(tmp_path, source):
+    file = tmp_path / "module.py"
+    file.write_text(source, "utf-8")
+    assert references_in(file) == {("Parked links", "docs/guides/listeners.md", "")}
