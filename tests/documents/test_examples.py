@@ -37,7 +37,7 @@ BLOCK = re.compile(r"^```(python|text|toml)\n(.*?)^```$", re.DOTALL | re.MULTILI
 TEMPLATE = BLOCK.search((ROOT / "docs/index.md").read_text("utf-8"))[2]
 PLACEHOLDER = "await conn.ping()  # the example goes here"
 MINUTE = 60
-NEED_SERVICES = ("asyncio", "versioned-deploys", "version-details")
+NEED_SERVICES = ("web-services", "versioned-deploys")
 
 
 def examples_of(page):
@@ -46,7 +46,9 @@ def examples_of(page):
     for number, block in enumerate(BLOCK.finditer(text)):
         names = re.findall(r"`(\w+\.py)`", text[end : block.start()].rpartition("\n\n")[0].rpartition("\n\n")[2])
         kind, source = block.groups()
-        if kind == "python" and "def test_" in source:
+        if kind == "python" and "pytest_asyncio" in source:
+            kind = "pytest_asyncio"
+        elif kind == "python" and "def test_" in source:
             kind = "test"
         elif kind == "python" and "def pytest_configure" in source:
             kind = "conftest"
@@ -140,16 +142,23 @@ def shown_tests(page):
     return re.findall(r"def (test_\w+)", page.read_text("utf-8"))
 
 
+def standalone_tests(page):
+    """test_web_services.py and test_versions.py run the others, which need PostgreSQL, an ORM or pytest-asyncio."""
+    if page.stem in NEED_SERVICES:
+        return []
+    return re.findall(r"def (test_\w+)", "".join(source for kind, source, _ in examples_of(page) if kind == "test"))
+
+
 @pytest.mark.parametrize(
     "page",
-    # test_web_services.py and test_versions.py run the others, which need PostgreSQL or pytest-asyncio.
-    [page for page in PAGES if shown_tests(page) and page.stem not in NEED_SERVICES],
+    [page for page in PAGES if standalone_tests(page)],
     ids=lambda page: page.stem,
 )
 def test_the_tests_of_a_page_pass(page, folder, capsys):
     for kind, source, name in examples_of(page):
-        (folder / ("pyproject.toml" if kind == "toml" else name)).write_text(source, "utf-8")
-    expected = set(shown_tests(page))
+        if kind != "pytest_asyncio":
+            (folder / ("pyproject.toml" if kind == "toml" else name)).write_text(source, "utf-8")
+    expected = set(standalone_tests(page))
     if find_spec("kurrentdbclient") is None:
         # `nox -s lowest` cannot install it, and the page's test then skips itself.
         expected.discard("test_with_the_official_client")
@@ -161,8 +170,9 @@ def test_the_tests_of_a_page_pass(page, folder, capsys):
 
 def test_no_test_that_needs_a_service_is_forgotten():
     """Run a new one twice on the same database, in test_web_services.py or test_versions.py, and then count it here."""
-    tested = {"asyncio": 4, "versioned-deploys": 2, "version-details": 2}
-    assert {page.stem: len(shown_tests(page)) for page in PAGES if page.stem in NEED_SERVICES} == tested
+    tested = {"web-services": 2, "versioned-deploys": 2, "testing": 4}
+    left = {page.stem: len(shown_tests(page)) - len(standalone_tests(page)) for page in PAGES}
+    assert {stem: count for stem, count in left.items() if count} == tested
 
 
 def with_faces(page):

@@ -7,7 +7,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.documents.test_examples import PAGES, ROOT, examples_of, with_postgres
+from tests.documents.pages import PAGES, ROOT, find_page
+from tests.documents.test_examples import examples_of, with_postgres
 from tests.examples.processes import TIMEOUT, running, serving, url_of
 from tests.support.postgres import dsn, postgres, query, silent_host
 from tests.support.systems import refusing_port
@@ -15,16 +16,22 @@ from trio_extreme import NewEvent, blocking
 
 __all__ = ["dsn", "postgres", "silent_host"]
 
-COMMANDS = {"service": ["web", "fd://{fd}"], "asyncio": ["uvicorn", "web:app", "--fd", "{fd}"]}
+PAGE = find_page("web-services")
+# In the order of the programs on the page.
+COMMANDS = {"asyncio": ["uvicorn", "web:app", "--fd", "{fd}"], "trio": ["web", "fd://{fd}"]}
 
 
 def programs_of(page):
     return [source for kind, source, _ in examples_of(page) if kind == "web"]
 
 
+def program_for(library):
+    return dict(zip(COMMANDS, programs_of(PAGE), strict=True))[library]
+
+
 def test_each_web_service_has_a_command():
     # test_versions.py runs that of versioned-deploys.md.
-    tested = dict.fromkeys([*COMMANDS, "versioned-deploys"], 1)
+    tested = {"web-services": len(COMMANDS), "versioned-deploys": 1}
     assert {page.stem: len(programs_of(page)) for page in PAGES if programs_of(page)} == tested
 
 
@@ -32,7 +39,7 @@ def test_each_web_service_has_a_command():
 def start(request, tmp_path, dsn, event_store_server):
     """A function that starts a replica, and returns it with a client."""
     (tmp_path / "sales.py").write_text(with_postgres(ROOT / "docs/guides/read-models.md")[0])
-    (tmp_path / "web.py").write_text(programs_of(ROOT / f"docs/guides/{request.param}.md")[0])
+    (tmp_path / "web.py").write_text(program_for(request.param))
     variables = {"TRIO_EXTREME_URL": url_of(event_store_server), "DATABASE_URL": dsn}
     with ExitStack() as stack:
         yield lambda: stack.enter_context(serving(tmp_path, variables, *COMMANDS[request.param]))
@@ -81,7 +88,8 @@ def test_a_command_that_ends_the_listener_is_still_answered(start):
 
 
 def save_example(name, folder):
-    (source,) = [source for _, source, saved_as in examples_of(ROOT / "docs/guides/asyncio.md") if saved_as == name]
+    examples = [*examples_of(PAGE), *examples_of(find_page("testing"))]
+    (source,) = [source for _, source, saved_as in examples if saved_as == name]
     (folder / name).write_text(source, "utf-8")
 
 
@@ -96,7 +104,7 @@ def save_service(folder, *changes):
     """Save the service for asyncio with its `conftest.py`. Each change is a text and its replacement."""
     sources = {
         "sales.py": with_postgres(ROOT / "docs/guides/read-models.md")[0],
-        "web.py": programs_of(ROOT / "docs/guides/asyncio.md")[0],
+        "web.py": program_for("asyncio"),
     }
     for old, new in changes:
         assert any(old in source for source in sources.values())
@@ -156,7 +164,7 @@ def test_the_service_starts_after_a_failover_while_the_first_host_is_silent(
     # With this `timeout`, only the manual's `connect_timeout` leaves the first host before `start_timeout`.
     save_service(
         tmp_path,
-        ("PostgresCheckpoints(DSN, setup=SETUP)\nwanted", "PostgresCheckpoints(DSN, setup=SETUP, timeout=60)\nwanted"),
+        ("setup=SETUP)\noptions", "setup=SETUP, timeout=60)\noptions"),
     )
     with serving(tmp_path, variables, *COMMANDS["asyncio"]) as (replica, client):
         replica.until(lambda: "Application startup complete" in replica.log)
@@ -169,4 +177,4 @@ def test_the_service_starts_after_a_failover_while_the_first_host_is_silent(
 def test_the_tests_for_pytest_asyncio_pass(tmp_path):
     options = ["-Werror", "-oasyncio_default_fixture_loop_scope=function"]
     for _ in range(2):
-        run_the_manuals_tests("test_orders.py", tmp_path, {}, *options)
+        run_the_manuals_tests("test_appends.py", tmp_path, {}, *options)
