@@ -1,4 +1,4 @@
-"""Renaming and retiring as docs/operations/in-place-changes.md says, and dropping with the SQL of 0.9.0, with two replicas."""
+"""Renaming and retiring as in-place-changes.md says, and dropping with the SQL of 0.9.0, with two replicas."""
 
 from contextlib import asynccontextmanager
 

@@ -1,4 +1,4 @@
-"""The services of docs/operations/versioned-deploys.md, through deploys and rollbacks. The tables must equal the events."""
+"""The services of versioned-deploys.md, through deploys and rollbacks. The tables must equal the events."""
 
 import asyncio
 import re
