@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from html import escape
 from importlib.metadata import version as version_of
-from itertools import groupby
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -36,14 +35,12 @@ LINK = re.compile(r"\]\((\.\./[^)#]*)[^)]*\)")
 
 
 def add_sidebar(_app: Sphinx, page: str, source: list[str]) -> None:
-    """List the pages in the sidebar by folder, in the order in which the index links to them."""
+    """List the pages in the sidebar under the headings of the index."""
     if page == "index":
-        pages = list(dict.fromkeys(re.findall(r"\]\(([\w/-]+)\.md\)", source[0])))
-        folders = [Path(each).parent.name for each in pages]
-        pages.sort(key=lambda each: folders.index(Path(each).parent.name))
-        for folder, group in groupby(pages, key=lambda each: Path(each).parent.name):
-            caption = f":caption: {folder.title()}\n" if folder else ""
-            source[0] += f"\n```{{toctree}}\n:hidden:\n{caption}" + "\n".join(group) + "\n```\n"
+        for section in source[0].split("\n## ")[1:]:
+            caption = section.partition("\n")[0]
+            if pages := re.findall(r"\]\(([\w/-]+)\.md\)", section):
+                source[0] += f"\n```{{toctree}}\n:hidden:\n:caption: {caption}\n" + "\n".join(pages) + "\n```\n"
 
 
 def target_outside(page: Path, link: re.Match[str]) -> str | None:
