@@ -16,7 +16,9 @@ __all__ = ["dsn", "postgres"]
 
 pytestmark = pytest.mark.slow
 
-(RENAME,) = [sql for sql in re.findall(r"```sql\n(.*?)```", read_page("in-place-changes"), re.DOTALL) if "revenue" in sql]
+(RENAME,) = [
+    sql for sql in re.findall(r"```sql\n(.*?)```", read_page("in-place-changes"), re.DOTALL) if "revenue" in sql
+]
 
 
 async def check_renaming(conn, store, run_sql, **options):

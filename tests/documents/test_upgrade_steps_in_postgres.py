@@ -45,7 +45,9 @@ def test_the_checkpoints_of_the_former_django_example_are_taken_over(shop):
     shop.query("DROP TABLE trio_extreme_checkpoints")
     _, column, *_ = code_in_step("You copied a checkpoint store")
     selection = ("checkpoint FROM checkpoints WHERE checkpoint", f"{column} FROM shop_checkpoint WHERE {column}")
-    shop.query(edited(block_with("FROM checkpoints", "sql", "other-stores"), selection, ("DROP TABLE checkpoints;", "")))
+    shop.query(
+        edited(block_with("FROM checkpoints", "sql", "other-stores"), selection, ("DROP TABLE checkpoints;", ""))
+    )
     shop.order(3)
     run_model(shop)
     assert shop.count("public") == shop.fold()

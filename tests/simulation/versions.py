@@ -1,4 +1,4 @@
-"""Histories of a service that follows docs/operations/versioned-deploys.md: deploys, aborts, rollbacks, crashes and drops.
+"""Deploys, aborts, rollbacks, crashes and drops of a service that follows docs/operations/versioned-deploys.md.
 
 Rule 1: a replica that serves has the rows of all events from before its start, or the history is "incomplete". Dead
 letters are excused only in a version that has been complete, because its other replicas then serve the same tables.
