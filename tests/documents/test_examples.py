@@ -224,7 +224,8 @@ def command_lines():
     """Yield what comes after `trio-extreme` in the shell's examples."""
     for page in PAGES:
         for block in re.findall(r"^```sh\n(.*?)^```$", page.read_text("utf-8"), re.DOTALL | re.MULTILINE):
-            for line in re.findall(r"(?:^|[|] |/)trio-extreme (.+)$", block, re.MULTILINE):
+            joined = block.replace("\\\n", "")
+            for line in re.findall(r"(?:^|[|] |/)trio-extreme (.+)$", joined, re.MULTILINE):
                 yield re.split(r" [|&<>]", line)[0]
 
 
