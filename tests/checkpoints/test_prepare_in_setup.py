@@ -64,14 +64,14 @@ async def test_other_kinds_of_setup_on_a_connection_that_prepares_everything(sho
 
 @in_shops(["trio"], ["postgres"])
 async def test_a_role_that_may_not_list_prepared_statements(shop, dsn):
-    query(dsn, "CREATE ROLE limited; GRANT ALL ON SCHEMA public TO limited")
+    query(dsn, "CREATE ROLE blind; GRANT ALL ON SCHEMA public TO blind")
     query(dsn, "REVOKE SELECT ON pg_prepared_statements FROM PUBLIC")
     try:
-        store = PostgresCheckpoints(f"{dsn}?options=-crole%3Dlimited", setup=f"{SETUP}; {PREPARE}")
+        store = PostgresCheckpoints(f"{dsn}?options=-crole%3Dblind", setup=f"{SETUP}; {PREPARE}")
         await shop.handle_all(45, disturbed_handler(shop), store=store, on_error=Skip())
         assert shop.model.rows() == GOOD_EVENTS
     finally:
-        query(dsn, "GRANT SELECT ON pg_prepared_statements TO PUBLIC; DROP OWNED BY limited; DROP ROLE limited")
+        query(dsn, "GRANT SELECT ON pg_prepared_statements TO PUBLIC; DROP OWNED BY blind; DROP ROLE blind")
 
 
 async def test_a_setup_that_creates_the_only_schema_can_run_twice(dsn):

@@ -75,7 +75,7 @@ async def test_the_stream_of_a_deleted_projection_is_copied_with_its_consumers(s
 
 @pytest.mark.parametrize("limit", [{"truncate_before": 3}, {"max_count": 1}])
 async def test_hidden_events_do_not_make_a_half_copied_stream_look_emitted(servers, limit, monkeypatch):
-    for module in ("servers", "copier"):
+    for module in ("reading.servers", "copier"):
         monkeypatch.setattr(f"trio_extreme.copying.{module}.LOG_PAGE", 2)
     monkeypatch.setattr("trio_extreme.copying.copier._PART_PAGES", 1)
     await start(servers)

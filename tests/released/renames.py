@@ -69,6 +69,8 @@ MODULES = {
 TEXTS = {
     # The first line of the generated stubs.
     "`python -m tests.faces.stubs`": "`python -m tests.bridge.stubs`",
+    # Names of modules that a test completes itself.
+    'for module in ("servers", "copier")': 'for module in ("reading.servers", "copier")',
     # A regular expression that names modules.
     "(faces|aio|blocking)": "(bridge|aio|blocking)",
     # Quotations from messages.
