@@ -166,6 +166,30 @@ def test_only_the_views_of_an_extension_are_reachable(shop):
     assert shop.query("TABLE bi.overview") == [(1,)]
 
 
+@pytest.mark.parametrize(
+    ("kind", "definition", "use"),
+    [
+        ("DOMAIN", "AS int", "CAST(1 AS extensions.ours)"),
+        ("FUNCTION", "() RETURNS int RETURN 1", "extensions.ours()"),
+        ("SEQUENCE", "", "nextval('extensions.ours')"),
+    ],
+)
+def test_setup_cannot_drop_what_the_user_keeps_beside_an_extension(shop, warnings, kind, definition, use):
+    shop.query(f"{EXTENSION}; CREATE {kind} extensions.ours {definition}")
+    shop.build(setup=f"DROP {kind} IF EXISTS ours CASCADE; {SETUP.replace('TEXT', 'extensions.citext')}")
+    assert shop.query(f"SELECT {use}") == [(1,)]
+    (warning,) = warnings()
+    assert "sales.item" in warning
+
+
+def test_the_objects_of_common_extensions_are_not_the_users(shop, warnings):
+    shop.query(EXTENSION)
+    for name in "btree_gist", "hstore", "ltree", "pg_trgm", "pgcrypto", "tablefunc":
+        shop.query(f"CREATE EXTENSION {name} SCHEMA extensions")
+    shop.build(setup=SETUP.replace("TEXT", "citext"))
+    assert warnings() == []
+
+
 def test_a_path_that_setup_sets_gets_no_extensions(shop):
     shop.query(EXTENSION)
     shop.order()

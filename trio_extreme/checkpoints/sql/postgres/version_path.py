@@ -14,8 +14,8 @@ from trio_extreme.checkpoints.drivers.base import Connection
 from trio_extreme.checkpoints.sql.postgres import tables
 from trio_extreme.checkpoints.version import ReadModelVersion
 
-# `public` can be empty in development, and have tables in production. The user's views count as tables, because
-# `DROP VIEW IF EXISTS` in a new version would find them.
+# `public` can be empty in development, and have tables in production. The user's views, sequences, functions and types
+# count as tables, because `DROP … IF EXISTS` in a new version would find them.
 _ADD_EXTENSIONS = """
     SELECT set_config('search_path', concat_ws(
         ', ', nullif(current_setting('search_path'), ''), string_agg(quote_ident(nspname), ', ' ORDER BY nspname)
@@ -23,9 +23,13 @@ _ADD_EXTENSIONS = """
     FROM pg_namespace WHERE oid IN (SELECT extnamespace FROM pg_extension) AND has_schema_privilege(oid, 'USAGE')
         AND nspname NOT IN ('public', %s) AND nspname <> ALL (current_schemas(true))
         AND oid NOT IN (SELECT relnamespace FROM pg_class WHERE relkind IN ('r', 'p', 'f'))
-        AND oid NOT IN (
-            SELECT relnamespace FROM pg_class WHERE relkind IN ('v', 'm')
-                AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (pg_class.tableoid, oid, 'e'))
+        AND NOT EXISTS (
+            SELECT FROM pg_depend AS own
+            WHERE (refclassid, refobjid) = (pg_namespace.tableoid, pg_namespace.oid)
+                AND classid IN (to_regclass('pg_class'), to_regclass('pg_proc'), to_regclass('pg_type'))
+                AND NOT EXISTS (
+                    SELECT FROM pg_depend WHERE (classid, objid) = (own.classid, own.objid) AND deptype IN ('e', 'i')
+                )
         )
 """
 _HIDDEN_CITEXT = """
@@ -48,7 +52,7 @@ def set_search_path(connection: Connection, version: ReadModelVersion) -> None:
 
 
 def add_extensions(connection: Connection, version: ReadModelVersion) -> None:
-    """Append each schema that has an extension and no table, except `public`."""
+    """Append each schema that has only extensions and no table, except `public`."""
     connection.execute(_ADD_EXTENSIONS, version.schema)
 
 
