@@ -1,20 +1,27 @@
 """Makes a release with sessions of nox: `check` runs the checks, and then `build` records and builds the release.
 
 Rule 1: a check that has passed is not repeated, unless the package has changed since. A corrected test or page
-therefore costs only the checks that remain. To repeat all checks, delete build/release-checks.json.
-Rule 2: after a change to the package, the checks that have never passed run first.
+therefore costs only the checks that remain. To repeat all checks, delete build/release-checks.
+Rule 2: after a change to the package, the checks that have never passed run first. Whoever has made the change may
+`keep` the results that it cannot affect. A failed check has no result.
+Rule 3: each check runs in its own clone of HEAD, so several can run at once, and later edits do not reach them.
 """
 
 import argparse
 import json
+import os
+import shutil
 import subprocess
 import sys
+import time
 import tomllib
 from pathlib import Path
+from tempfile import mkdtemp
+from typing import Any
 
 ROOT = Path(__file__).resolve().parents[1]
-PASSED = ROOT / "build/release-checks.json"
-"""For each check, the state of the package with which it has last passed."""
+RESULTS = ROOT / "build/release-checks"
+"""A file for each passed check, with its commit, its duration, and the state of the package for which it counts."""
 PACKAGE = ["trio_extreme", "_trio_extreme_pytest.py", "pyproject.toml"]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
 PYTHONS = [each.split()[-1] for each in PROJECT["classifiers"] if "Python :: 3." in each]
@@ -39,40 +46,82 @@ def git(*arguments: str) -> str:
     return subprocess.check_output(["git", *arguments], cwd=ROOT, text=True)  # noqa: S603, S607 - the user's git
 
 
-def run_session(name: str) -> bool:
+def run_session(name: str, checkout: Path = ROOT) -> bool:
     """Return whether the session has passed. By default, nox would skip it if its Python is missing."""
     command = [sys.executable, "-m", "nox", "--error-on-missing-interpreters", "-s", name]
-    return subprocess.run(command, cwd=ROOT, check=False).returncode == 0  # noqa: S603 - our own sessions
+    # With this variable, each of the tests' many processes would compile the package again.
+    environment = {key: value for key, value in os.environ.items() if key != "PYTHONDONTWRITEBYTECODE"}
+    return subprocess.run(command, cwd=checkout, env=environment, check=False).returncode == 0  # noqa: S603 - our own
 
 
-def identify_package() -> str:
-    """Return git's hashes of the package. Exit if anything is uncommitted."""
-    if changes := git("status", "--porcelain"):
-        sys.exit(f"A release is made from HEAD, so commit or remove these changes first:\n{changes}")
-    return git("ls-tree", "HEAD", *PACKAGE)
+def identify_package(commit: str = "HEAD") -> str:
+    """Return git's hashes of the package."""
+    return git("ls-tree", commit, *PACKAGE)
 
 
-def load_passed() -> dict[str, str]:
-    return json.loads(PASSED.read_text("utf-8")) if PASSED.exists() else {}
+def load_result(name: str) -> dict[str, Any]:
+    """Return the result with which the check has last passed. It is empty if the check has never passed."""
+    path = RESULTS / f"{name}.json"
+    return json.loads(path.read_text("utf-8")) if path.exists() else {}
+
+
+def save_result(name: str, result: dict[str, Any]) -> None:
+    RESULTS.mkdir(parents=True, exist_ok=True)
+    draft = RESULTS / f"{name}.draft"
+    draft.write_text(json.dumps(result, indent=2), "utf-8")
+    draft.replace(RESULTS / f"{name}.json")
 
 
 def list_remaining() -> list[str]:
     package = identify_package()
-    passed = load_passed()
-    remaining = [name for name in CHECKS if passed.get(name) != package]
-    return sorted(remaining, key=lambda name: name in passed)
+    remaining = [name for name in CHECKS if load_result(name).get("package") != package]
+    return sorted(remaining, key=lambda name: bool(load_result(name)))
 
 
-def check() -> None:
-    PASSED.parent.mkdir(exist_ok=True)
-    while remaining := list_remaining():
-        print(f"Remaining checks: {', '.join(remaining)}", flush=True)
-        name = remaining[0]
-        package = identify_package()
-        if not run_session(name):
-            sys.exit(f"`nox -s {name}` has failed. Commit a fix, and run this command again to resume.")
-        PASSED.write_text(json.dumps(load_passed() | {name: package}, indent=2), "utf-8")
-    print("All checks have passed. Run this command with `build` next.")
+def run_check(name: str) -> None:
+    """Run the check in a clone of HEAD, and save its result. Exit if it fails."""
+    commit = git("rev-parse", "HEAD").strip()
+    started = time.monotonic()
+    clone = Path(mkdtemp(prefix=f"{name}-"))
+    git("clone", "--quiet", "--no-checkout", ".", str(clone))
+    git("-C", str(clone), "checkout", "--quiet", "-B", "release", commit)
+    (RESULTS / f"{name}.json").unlink(missing_ok=True)
+    if not run_session(name, clone):
+        sys.exit(f"`nox -s {name}` has failed in {clone}. Commit a fix, and run this command again to resume.")
+    minutes = (time.monotonic() - started) / 60
+    save_result(name, {"commit": commit, "package": identify_package(commit), "minutes": minutes})
+    shutil.rmtree(clone, ignore_errors=True)
+
+
+def report() -> None:
+    remaining = list_remaining()
+    for name in CHECKS:
+        if name not in remaining:
+            result = load_result(name)
+            print(f"{name} has passed at {result['commit'][:8]}, in {result['minutes']:.0f} min.")
+    if remaining:
+        print(f"Remaining checks: {', '.join(remaining)}")
+    else:
+        print("All checks have passed. Run this command with `build` next.")
+
+
+def check(names: list[str]) -> None:
+    for name in names or list_remaining():
+        run_check(name)
+    report()
+    if not names and list_remaining():
+        sys.exit("The package has changed meanwhile. Run this command again, or `keep` the unaffected checks.")
+
+
+def keep(names: list[str]) -> None:
+    if missing := [name for name in names if not load_result(name)]:
+        sys.exit(f"These checks have no result to keep: {', '.join(missing)}. Run this command with `check` first.")
+    for name in names:
+        result = load_result(name)
+        changed = git("diff", "--name-only", result["commit"], "HEAD", "--", *PACKAGE)
+        print(f"{name} is kept, although it has not seen the changes to these files:\n{changed}")
+        save_result(name, result | {"package": identify_package()})
+    report()
 
 
 def build() -> None:
@@ -85,11 +134,26 @@ def build() -> None:
     print("Commit the record in tests/, and publish the two files in dist/.")
 
 
-if __name__ == "__main__":
-    steps = {"check": check, "build": build}
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("step", choices=steps)
-    step = steps[parser.parse_args().step]
+    steps = parser.add_subparsers(dest="step", required=True)
+    steps.add_parser("check", help="run the named checks, or all that remain").add_argument("names", nargs="*")
+    steps.add_parser("keep", help="keep the results that a late fix cannot affect").add_argument("names", nargs="+")
+    steps.add_parser("build", help="record and build the release").set_defaults(names=[])
+    arguments = parser.parse_args()
+    if unknown := [name for name in arguments.names if name not in CHECKS]:
+        parser.error(f"there is no check {unknown[0]!r}: choose from {', '.join(CHECKS)}")
     if PROJECT["version"] in tomllib.loads((ROOT / "tests/released/commits.toml").read_text("utf-8")):
         sys.exit(f"{PROJECT['version']} is released. Set a new version in pyproject.toml and trio_extreme/__init__.py.")
-    step()
+    if changes := git("status", "--porcelain"):
+        sys.exit(f"A release is made from HEAD, so commit or remove these changes first:\n{changes}")
+    if arguments.step == "check":
+        check(arguments.names)
+    elif arguments.step == "keep":
+        keep(arguments.names)
+    else:
+        build()
+
+
+if __name__ == "__main__":
+    main()

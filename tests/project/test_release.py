@@ -22,7 +22,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("git"), reas
 
 
 @pytest.fixture(autouse=True)
-def _project(tmp_path, monkeypatch):
+def _project(tmp_path, tmp_path_factory, monkeypatch):
+    # The clone of a failed check remains.
+    monkeypatch.setenv("TMPDIR", str(tmp_path_factory.mktemp("clones")))
     monkeypatch.chdir(tmp_path)
     # In a hook, these would lead git to the real repository.
     for name in [name for name in os.environ if name.startswith("GIT_")]:
@@ -44,9 +46,9 @@ def commit(files):
     git("commit", "--quiet", "--message=Change")
 
 
-def release(step, *, failing="", code=0):
+def release(*arguments, failing="", code=0):
     """Return the sessions that the step has run."""
-    command = [sys.executable, ".ci/release.py", step]
+    command = [sys.executable, ".ci/release.py", *arguments]
     done = subprocess.run(command, env=os.environ | {"FAILING": failing}, capture_output=True, text=True, check=False)
     assert (done.returncode, "Traceback" in done.stderr) == (code, False), done.stderr
     return [line.split()[1] for line in done.stdout.splitlines() if line.startswith("session ")]
@@ -72,6 +74,39 @@ def test_a_changed_package_is_checked_again_from_the_failure():
     assert (resumed[0], resumed[-len(passed) :]) == (failed, passed)
     commit({"trio_extreme/later.py": ""})
     assert release("build", code=1) == []
+
+
+def test_a_late_fix_repeats_only_the_checks_that_are_not_kept():
+    affected, *others = release("check")
+    commit({"trio_extreme/fix.py": ""})
+    assert release("keep", *others) == []
+    assert release("build", code=1) == []
+    assert release("check") == [affected]
+    assert release("build") == ["record", "dist"]
+
+
+def test_only_a_check_whose_last_run_has_passed_can_be_kept():
+    release("keep", "long", code=1)
+    assert release("check", "long", "docs") == ["long", "docs"]
+    release("check", "long", failing="long", code=1)
+    release("keep", "long", code=1)
+    release("keep", "docs")
+
+
+def test_a_commit_during_a_check_does_not_reach_it_or_count_as_checked(tmp_path):
+    session = f"""
+import pathlib, subprocess
+pathlib.Path({str(tmp_path)!r}, "trio_extreme/__init__.py").write_text("fixed = True")
+subprocess.run("git -c user.name=a -c user.email=a@example.com commit -qam Fix".split(), cwd={str(tmp_path)!r})
+print("session", len(pathlib.Path("trio_extreme/__init__.py").read_text()))
+"""
+    commit({"nox.py": session})
+    assert release("check", code=1)[:2] == ["0", "12"]
+    assert release("check") == ["12"]
+
+
+def test_an_unknown_check_is_rejected():
+    assert release("check", "record", code=2) == []
 
 
 def test_uncommitted_changes_are_rejected():
