@@ -3,7 +3,7 @@
 Rule 1: a check that has passed is not repeated, unless the package has changed since. A corrected test or page
 therefore costs only the checks that remain. To repeat all checks, delete build/release-checks.
 Rule 2: after a change to the package, the checks that have never passed run first. Whoever has made the change may
-`keep` the results that it cannot affect. A failed check has no result.
+`keep` the results that it cannot affect. That includes the passed tests of a suite that has failed.
 Rule 3: each check runs in its own clone of HEAD, so several can run at once, and later edits do not reach them.
 """
 
@@ -21,24 +21,13 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parents[1]
 RESULTS = ROOT / "build/release-checks"
-"""A file for each passed check, with its commit, its duration, and the state of the package for which it counts."""
+"""For each check: its outcome, its first commit, its duration, and the state of the package for which it counts."""
 PACKAGE = ["trio_extreme", "_trio_extreme_pytest.py", "pyproject.toml"]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
 PYTHONS = [each.split()[-1] for each in PROJECT["classifiers"] if "Python :: 3." in each]
-CHECKS = [
-    "lint",
-    "types",
-    "docs",
-    "dist",
-    "extras",
-    "former-tests",
-    "released",
-    *(f"tests-{python}" for python in PYTHONS),
-    "lowest",
-    "newest",
-    "long",
-    "simulation",
-]
+SUITES = [*(f"tests-{python}" for python in PYTHONS), "lowest", "newest", "long", "simulation"]
+"""These sessions run pytest once, so they can resume with the tests that have not passed."""
+CHECKS = ["lint", "types", "docs", "dist", "extras", "former-tests", "released", *SUITES, "seeds", "other-seeds"]
 """The short ones are first."""
 
 
@@ -49,6 +38,8 @@ def git(*arguments: str) -> str:
 def run_session(name: str, checkout: Path = ROOT) -> bool:
     """Return whether the session has passed. By default, nox would skip it if its Python is missing."""
     command = [sys.executable, "-m", "nox", "--error-on-missing-interpreters", "-s", name]
+    if name in SUITES:
+        command += ["--", f"--resume={RESULTS / name}.passed"]
     # With this variable, each of the tests' many processes would compile the package again.
     environment = {key: value for key, value in os.environ.items() if key != "PYTHONDONTWRITEBYTECODE"}
     return subprocess.run(command, cwd=checkout, env=environment, check=False).returncode == 0  # noqa: S603 - our own
@@ -60,7 +51,7 @@ def identify_package(commit: str = "HEAD") -> str:
 
 
 def load_result(name: str) -> dict[str, Any]:
-    """Return the result with which the check has last passed. It is empty if the check has never passed."""
+    """Return the check's last result. It is empty if the check has never started."""
     path = RESULTS / f"{name}.json"
     return json.loads(path.read_text("utf-8")) if path.exists() else {}
 
@@ -74,8 +65,9 @@ def save_result(name: str, result: dict[str, Any]) -> None:
 
 def list_remaining() -> list[str]:
     package = identify_package()
-    remaining = [name for name in CHECKS if load_result(name).get("package") != package]
-    return sorted(remaining, key=lambda name: bool(load_result(name)))
+    passed = [name for name in CHECKS if load_result(name).get("passed")]
+    outdated = [name for name in passed if load_result(name)["package"] != package]
+    return [name for name in CHECKS if name not in passed] + outdated
 
 
 def run_check(name: str) -> None:
@@ -85,11 +77,19 @@ def run_check(name: str) -> None:
     clone = Path(mkdtemp(prefix=f"{name}-"))
     git("clone", "--quiet", "--no-checkout", ".", str(clone))
     git("-C", str(clone), "checkout", "--quiet", "-B", "release", commit)
-    (RESULTS / f"{name}.json").unlink(missing_ok=True)
-    if not run_session(name, clone):
+    package = identify_package(commit)
+    result = load_result(name)
+    if result.get("package") != package or result["passed"]:
+        (RESULTS / f"{name}.passed").unlink(missing_ok=True)
+        result = {"passed": False, "commit": commit, "package": package, "minutes": 0}
+        save_result(name, result)
+    try:
+        result["passed"] = run_session(name, clone)
+    finally:
+        result["minutes"] += (time.monotonic() - started) / 60
+        save_result(name, result)
+    if not result["passed"]:
         sys.exit(f"`nox -s {name}` has failed in {clone}. Commit a fix, and run this command again to resume.")
-    minutes = (time.monotonic() - started) / 60
-    save_result(name, {"commit": commit, "package": identify_package(commit), "minutes": minutes})
     shutil.rmtree(clone, ignore_errors=True)
 
 

@@ -50,7 +50,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        session: [long, postgres, proxies, simulation, former-tests]
+        session: [long, postgres, proxies, simulation, seeds, other-seeds, former-tests]
     runs-on: ubuntu-latest
     timeout-minutes: 180
     steps:

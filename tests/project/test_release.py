@@ -9,13 +9,22 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
+NOX = """
+import os, sys
+name = sys.argv[sys.argv.index("-s") + 1]
+print("session", name)
+if sys.argv[-1].startswith("--resume="):
+    with open(sys.argv[-1].partition("=")[2], "a") as passed:
+        passed.write("a test\\n")
+sys.exit(name == os.environ["FAILING"])
+"""
 FILES = {
     ".gitignore": "build/\n__pycache__/\n",
     "pyproject.toml": '[project]\nversion = "2.0"\nclassifiers = ["Programming Language :: Python :: 3.11"]\n',
     "tests/released/commits.toml": '"1.0" = "0123abc"\n',
     "trio_extreme/__init__.py": "",
     # `python -m nox` finds this one, whose sessions take no time.
-    "nox.py": "import os, sys\nprint('session', sys.argv[-1])\nsys.exit(sys.argv[-1] == os.environ['FAILING'])\n",
+    "nox.py": NOX,
 }
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("git"), reason="it needs git")]
@@ -85,12 +94,27 @@ def test_a_late_fix_repeats_only_the_checks_that_are_not_kept():
     assert release("build") == ["record", "dist"]
 
 
-def test_only_a_check_whose_last_run_has_passed_can_be_kept():
+def test_keeping_a_check_does_not_make_it_pass():
     release("keep", "long", code=1)
-    assert release("check", "long", "docs") == ["long", "docs"]
-    release("check", "long", failing="long", code=1)
-    release("keep", "long", code=1)
-    release("keep", "docs")
+    release("check")
+    assert release("check", "docs", "long", failing="long", code=1) == ["docs", "long"]
+    release("keep", "long")
+    assert release("build", code=1) == []
+
+
+def test_a_suite_resumes_until_it_passes_or_the_package_changes():
+    def count_passed_tests(**outcome):
+        release("check", "long", **outcome)
+        return len(Path("build/release-checks/long.passed").read_text("utf-8").splitlines())
+
+    assert count_passed_tests(failing="long", code=1) == 1
+    assert count_passed_tests(failing="long", code=1) == 2
+    commit({"trio_extreme/fix.py": ""})
+    assert count_passed_tests(failing="long", code=1) == 1
+    commit({"trio_extreme/unrelated.py": ""})
+    release("keep", "long")
+    assert count_passed_tests() == 2
+    assert count_passed_tests() == 1
 
 
 def test_a_commit_during_a_check_does_not_reach_it_or_count_as_checked(tmp_path):
