@@ -37,7 +37,7 @@ async def trace_of_handler(conn, spans, metadata):
     return seen[0]
 
 
-@pytest.mark.parametrize("others", [{}, IDS])
+@pytest.mark.parametrize("others", [{}, {"$traceId": f"{0xABC:032x}", "$spanId": f"{9:016x}"}])
 @pytest.mark.parametrize("parent", [SAMPLED, UNSAMPLED])
 async def test_a_handler_keeps_the_trace_its_sampling_decision_and_its_state(conn, spans, parent, others):
     metadata = {**others, "$traceparent": parent, "$tracestate": "a=1,b=2"}
@@ -50,6 +50,13 @@ async def test_a_handler_keeps_the_trace_its_sampling_decision_and_its_state(con
 async def test_an_invalid_parent_falls_back_to_the_ids(conn, spans, parent):
     metadata = {**IDS, "$traceparent": parent, "$tracestate": "a=1"}
     assert await trace_of_handler(conn, spans, metadata) == (0xDEF, True, "")
+
+
+@pytest.mark.parametrize("parent", [SAMPLED, UNSAMPLED, f"00-{0xDEF:032x}-{9:016x}-00"])
+async def test_a_parent_that_was_copied_from_an_earlier_event_is_ignored(conn, spans, parent, caplog):
+    metadata = {**IDS, "$traceparent": parent, "$tracestate": "Invalid=1"}
+    assert await trace_of_handler(conn, spans, metadata) == (0xDEF, True, "")
+    assert not caplog.records
 
 
 @pytest.mark.parametrize("state", [None, 1, [1], "no pairs"])
