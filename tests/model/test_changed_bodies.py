@@ -1,7 +1,9 @@
 """Bodies that do not come back as they were written: ambiguous unions, unset fields, and binary data."""
 
 from dataclasses import make_dataclass
-from typing import Annotated, Generic, Literal, TypeVar
+from datetime import datetime, timedelta, timezone
+from http import HTTPStatus
+from typing import Annotated, Any, Generic, Literal, TypeVar
 
 import pytest
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, create_model
@@ -77,6 +79,31 @@ def test_the_users_code_may_tell_the_members_apart_and_does_not_run(validator, c
     assert not caplog.records
 
 
+def test_a_union_that_its_parent_resolves_or_never_stores_is_not_reported(caplog):
+    cat = model("Cat", called=str)
+    dog = model("Dog", called=str)
+
+    class Adopted(BaseModel):
+        barks: bool
+        pet: cat | dog
+        _notes: str = ""
+
+        def model_post_init(self, context):
+            self.pet = (dog if self.barks else cat)(called=self.pet.called)
+
+    cached = model("Cached", pet=(cat | dog | None, Field(None, exclude=True)))
+    for body in Adopted(barks=True, pet=dog(called="Rex")), cached():
+        assert read_back(body) == body
+    assert not caplog.records
+
+    class Found(BaseModel):
+        pet: cat | dog
+        _notes: str = ""
+
+    NewEvent.of(Found(pet=dog(called="Rex")))
+    assert [record.args[0] for record in caplog.records] == ["Cat and Dog"]
+
+
 class Edited(BaseModel):
     address: str | None = None
     note: str | None = None
@@ -88,6 +115,21 @@ def test_a_unit_test_finds_the_unset_fields_set_as_a_reader_does():
     for body in read_back(edited), recorded("Edited", edited).body, recorded("Edits", nested).body.edits[0]:
         assert body.model_dump(exclude_unset=True) == {"address": None, "note": "ring twice"}
     assert edited.model_fields_set == {"note"}
+
+
+def test_recorded_keeps_the_types_of_values_while_it_marks_fields_at_any_depth():
+    class Tag(Edited, frozen=True):
+        pass
+
+    class Scheduled(Edited):
+        at: datetime
+        status: Any
+        tags: dict[str, frozenset[Tag]]
+
+    at = datetime(2027, 1, 2, tzinfo=timezone(timedelta(hours=1), "CET"))
+    body = recorded("Scheduled", Scheduled(at=at, status=HTTPStatus.OK, tags={"new": {Tag()}})).body
+    assert (body.at.tzname(), body.status.phrase) == ("CET", "OK")
+    assert body.model_dump_json(exclude_unset=True) == body.model_dump_json()
 
 
 def test_recorded_keeps_a_body_that_is_complete_or_does_not_come_back():

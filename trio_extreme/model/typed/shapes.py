@@ -87,6 +87,10 @@ class Field:
     #: Returns whether the class leaves this value out when it is written.
     excludes: Callable[[Any], bool] | None = None
 
+    @property
+    def is_never_stored(self) -> bool:
+        return self.excludes is _always
+
 
 @dataclass(eq=False, kw_only=True)
 class Record(Shape):
