@@ -203,3 +203,25 @@ def test_each_api_has_it(face, event_store_server):
 
     listener = None
     face.run(main())
+
+
+async def test_it_leaves_the_store_to_a_listener_that_is_about_to_start(conn):
+    class Counting(MemoryCheckpoints):
+        loads = 0
+
+        async def load(self, name):
+            self.loads += 1
+            return await super().load(name)
+
+    store = Counting()
+    listener = listen(conn, Seen(), checkpoints=store)
+    await conn.append("people", new_events(3))
+    async with trio.open_nursery() as service:
+        async with trio.open_nursery() as callers:
+            for _ in range(100):
+                callers.start_soon(assert_catches_up, listener)
+            await trio.sleep(0.1)
+            assert store.loads == 0
+            await service.start(listener.run)
+        assert listener.status.place == 2
+        service.cancel_scope.cancel()
