@@ -98,3 +98,17 @@ async def test_deferred_statements_are_still_prepared_and_do_not_outlive_their_t
             assert await db.execute("SELECT FROM pg_prepared_statements WHERE statement ~ '^INSERT INTO notes'") == 1
         assert await db.fetchall("SELECT sum(note) FROM notes") == [(300,)]
         assert await db.execute("EXECUTE see (0)") == 1
+
+
+@in_shops(stores=["postgres"])
+async def test_a_handler_can_prepare_and_drop_after_the_login_and_after_a_rollback(shop):
+    async def handle(event, db):
+        if event.number in (0, 11):
+            await shop.face.do(db.execute(PREPARE))
+            await shop.face.do(db.execute(DROP))
+        await shop.face.do(db.execute(SQL("EXECUTE see ({})").format(event.number)))
+        if event.number == 10:
+            raise ValueError("a bad event")
+
+    await shop.handle_all(45, handle, on_error=Skip())
+    assert shop.model.rows() == GOOD_EVENTS

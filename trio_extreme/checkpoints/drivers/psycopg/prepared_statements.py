@@ -7,6 +7,7 @@ Rule 1: whoever gives psycopg a statement calls `note` first. Whoever lets it do
 Rule 2: while the names are in doubt, none is used. Only the server's own list ends the doubt.
 Rule 3: psycopg sends DEALLOCATE ALL only if it has a prepared statement itself. So it prepares the query for that list.
 Rule 4: what `setup` has prepared must stay. In such a session psycopg prepares nothing, and `refresh` drops our names.
+Rule 5: rule 3 also drops what a handler has prepared. So short queues use no names until psycopg would have its own.
 """
 
 from __future__ import annotations
@@ -63,6 +64,7 @@ class PreparedStatements:
         self._uses: Counter[int] = Counter()
         self._serial = 0
         self._statements_until_refresh = 0
+        self._transactions = 0
         # The connection's `prepare_threshold`, if rule 4 has turned it off.
         self._saved_threshold: int | None = None
 
@@ -101,10 +103,16 @@ class PreparedStatements:
         """Like `doubt`, but `refresh` is due at once, because rollbacks are rare."""
         self.doubt()
         self._statements_until_refresh = 0
+        self._transactions = 0
 
     def count_statements(self, count: int) -> None:
         """Note that so many statements could use a name."""
         self._statements_until_refresh -= count
+
+    def count_transaction(self) -> bool:
+        """Count a transaction since the last rollback, and return whether rule 5 allows it a `refresh`."""
+        self._transactions += 1
+        return self._transactions > (self.threshold or 0)
 
     @property
     def is_refresh_due(self) -> bool:
