@@ -43,7 +43,7 @@ async def find_listener(database: Database, request: Request) -> tuple[Database,
     try:
         overview = await load_overview(database.store)
     except NoCheckpointTable as error:
-        if chosen := await _choose_version(database, request, error.other_schemas):
+        if chosen := await _choose_version(database, request, error.other_schemas):  # noqa: ASYNC120 - Ctrl-C wins
             return chosen
         name_other_schemas(error.other_schemas)
         raise
