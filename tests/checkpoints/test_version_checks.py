@@ -81,14 +81,14 @@ def django_model(schema, name, kind):
 def deploy(driver, shop, event_store_server):
     """A function that appends two events, and lets a version run the statements for each event that it lacks."""
 
-    def run(*statements, number="1", tables=("sales",), kind="text", setup=None, **options):
+    def run(*statements, number="1", tables=("sales",), kind="text", setup=None, outside="warn", **options):
         async def handle(event, db):
             for statement in statements:
                 await driver.execute(db, statement)
 
         store = driver.store(shop.dsn)
         if number is not None:
-            version = ReadModelVersion("reports", number)
+            version = ReadModelVersion("reports", number, on_outside_setup=outside)
             setup = setup or setup_for(driver, version.schema, tables, kind)
             store = driver.store(shop.dsn, version=version, setup=setup)
         events.extend(new_events(2))
@@ -201,6 +201,24 @@ def test_a_path_that_setup_sets_gets_no_extensions(shop):
 # --- a version without tables. Django's store rejects such models when it is created.
 
 
+def strict_store(dsn, *, setup, number="1"):
+    return PostgresCheckpoints(dsn, version=ReadModelVersion("reports", number, on_outside_setup="raise"), setup=setup)
+
+
+def test_by_default_versions_that_share_all_tables_start_with_a_warning(shop, warnings):
+    add = running("INSERT INTO reporting.sales SELECT 'tea' EXCEPT TABLE reporting.sales")
+    shop.order()
+    for number in "12":
+        catch_up(shop.listener(shop.store(number=number, setup=REPORTING), add))
+        assert f"setup declares reporting.sales, but no table in the new version reports_v{number}" in warnings()[0]
+    assert shop.count("reporting") == {"tea": 1}
+
+
+def test_an_unknown_reaction_is_rejected():
+    with pytest.raises(InvalidArgument, match=r"on_outside_setup.*'warn' or 'raise'.*'fail'"):
+        ReadModelVersion("reports", "1", on_outside_setup="fail")
+
+
 @each_driver(["own-aio", "own-blocking", *ALCHEMY])
 @pytest.mark.parametrize("options", [{}, {"partitions": 2}], ids=str)
 def test_adopting_versions_does_not_double_the_live_table(deploy, shop, options):
@@ -208,9 +226,9 @@ def test_adopting_versions_does_not_double_the_live_table(deploy, shop, options)
     shop.query(REPORTING)
     deploy(add, number=None, **options)
     with pytest.raises(InvalidArgument, match=r"declares reporting\.sales, .* in the schema 'public'"):
-        deploy(add, tables=["reporting.sales"], **options)
+        deploy(add, tables=["reporting.sales"], outside="raise", **options)
     assert shop.schemas() == []
-    deploy(ADD, **options)
+    deploy(ADD, outside="raise", **options)
     assert (shop.count("reporting"), shop.count("reports_v1")) == ({"tea": 2}, {"tea": 6})
 
 
@@ -228,8 +246,8 @@ def test_a_listener_is_rejected_even_if_another_has_created_the_version(shop, wa
     catch_up(shop.listener(shop.store_in("reporting")))
     for name in "ab":
         with pytest.raises(InvalidArgument, match=r"reporting\.sales"):
-            shop.build(setup=setup)
-        assert trio.run(shop.store(setup=setup).load, name) is None
+            catch_up(shop.listener(strict_store(shop.dsn, setup=setup)))
+        assert trio.run(strict_store(shop.dsn, setup=setup).load, name) is None
     (warning,) = warnings()
     assert "setup declares reporting.sales, but no table in the new version reports_v1" in warning
     assert shop.count("reporting") == shop.fold()
@@ -241,7 +259,7 @@ def test_a_locked_checkpoint_is_not_taken_for_a_missing_one(shop):
     with psycopg.connect(shop.dsn) as other:
         other.execute("LOCK reporting.trio_extreme_checkpoints")
         with pytest.raises(CheckpointError, match="lock timeout"):
-            trio.run(shop.store(setup=REPORTING).load, "reports")
+            trio.run(strict_store(shop.dsn, setup=REPORTING).load, "reports")
 
 
 def test_checkpoints_that_are_forbidden_or_have_a_policy_are_not_read(shop, add_role):
@@ -252,7 +270,7 @@ def test_checkpoints_that_are_forbidden_or_have_a_policy_are_not_read(shop, add_
     table = "reporting.trio_extreme_checkpoints"
     shop.query(f"GRANT ALL ON SCHEMA reporting TO service; GRANT SELECT ON {table} TO service")
     shop.query(f"ALTER TABLE {table} ENABLE ROW LEVEL SECURITY; CREATE POLICY fails ON {table} USING (name::int > 0)")
-    assert trio.run(shop.store(dsn=service, setup=REPORTING).load, "reports") is None
+    assert trio.run(strict_store(service, setup=REPORTING).load, "reports") is None
 
 
 def test_versions_can_share_a_table_of_a_migration_and_roll_back(shop):
@@ -260,14 +278,14 @@ def test_versions_can_share_a_table_of_a_migration_and_roll_back(shop):
     shop.query(REPORTING)
     for number, setup in [("1", REPORTING), ("2", f"-- {REPORTING}"), ("1", REPORTING)]:
         shop.order()
-        catch_up(shop.listener(shop.store(number=number, setup=setup), add))
+        catch_up(shop.listener(strict_store(shop.dsn, number=number, setup=setup), add))
     assert shop.count("reporting") == {"tea": 1}
 
 
 def test_versions_that_each_create_a_second_schema_keep_working(shop):
     shop.order()
     for number in "12":
-        store = shop.store(number=number, setup=REPORTING.replace("reporting", f"data{number}"))
+        store = strict_store(shop.dsn, number=number, setup=REPORTING.replace("reporting", f"data{number}"))
         catch_up(shop.listener(store, running(ADD.replace("sales", f"data{number}.sales"))))
         assert shop.count(f"data{number}") == {"tea": 1}
 
@@ -276,7 +294,7 @@ def test_versions_that_each_create_a_second_schema_keep_working(shop):
 def test_a_setup_without_tables_or_with_one_of_its_own_is_quiet(shop, warnings, setup):
     shop.order()
     for number in "12":
-        catch_up(shop.listener(shop.store(number=number, setup=setup), running()))
+        catch_up(shop.listener(strict_store(shop.dsn, number=number, setup=setup), running()))
     assert warnings() == []
 
 
