@@ -1,0 +1,85 @@
+"""An asyncio service with twenty listeners. deployment.py runs it with today's package and with that of a release.
+
+No handler is idempotent: each adds two rows for an event. An event can name a replica in which it fails, and a gate at
+which its handlers wait. Each line of standard input opens a gate, and the end of the input stops the service.
+"""
+
+import asyncio
+import json
+import sys
+from collections import defaultdict
+from functools import partial
+from itertools import product
+
+import trio_extreme
+from trio_extreme import ALL, DeadLetter, Filter, Handlers, PostgresCheckpoints, ReadModelVersion, aio
+
+SETUP = "CREATE TABLE IF NOT EXISTS applied (id SERIAL, listener TEXT, replica TEXT, stream TEXT, number INT, half INT)"
+INSERT = "INSERT INTO applied VALUES (DEFAULT, %s, %s, %s, %s, %s)"
+
+
+async def defer(db, first, second):
+    db.defer(INSERT, first)
+    db.defer(INSERT, second)
+
+
+async def execute(db, first, second):
+    await db.execute(INSERT, first)
+    await db.execute(INSERT, second)
+
+
+async def defer_first(db, first, second):
+    db.defer(INSERT, first)
+    await db.execute(INSERT, second)
+
+
+async def defer_last(db, first, second):
+    await db.execute(INSERT, first)
+    db.defer(INSERT, second)
+
+
+async def executemany(db, first, second):
+    await db.executemany(INSERT, [first, second])
+
+
+STYLES = [defer, execute, defer_first, defer_last, executemany]
+OPTIONS = [{}, {"batch": 50}, {"partitions": 2}, {"batch": 50, "partitions": 2}]
+LISTENERS = {"-".join([style.__name__, *options]): (style, options) for style, options in product(STYLES, OPTIONS)}
+
+
+async def serve(replica, url, dsn, version, stream):
+    gates = defaultdict(asyncio.Event)
+
+    async def handle(name, style, event, db):
+        if gate := event.json().get("gate"):
+            print(f"{name} is at {gate}", flush=True)
+            await gates[gate].wait()
+        row = [name, replica, event.stream, event.number]
+        await style(db, [*row, 1], [*row, 2])
+        if event.json().get("fails_in") == replica:
+            raise ValueError("this replica cannot handle the event")
+
+    def handlers_of(name, style):
+        handlers = Handlers()
+        handlers.on("Ordered")(partial(handle, name, style))
+        return handlers
+
+    conn = aio.open_connection(url)
+    store = PostgresCheckpoints(dsn, setup=SETUP, version=version and ReadModelVersion("model", version), timeout=60)
+    common = {"checkpoints": store, "standby": True, "on_error": DeadLetter(), "on_ahead": "raise"}
+    if stream == ALL:
+        common["filter"] = Filter.by_stream("orders-")
+    listeners = [
+        aio.Listener(conn, stream, handlers_of(name, style), name=name, **common, **options)
+        for name, (style, options) in LISTENERS.items()
+    ]
+    lines = asyncio.StreamReader()
+    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
+    async with conn, aio.run_listeners(*listeners):
+        print(f"running {trio_extreme.__version__}", flush=True)
+        async for line in lines:
+            gates[line.decode().strip()].set()
+
+
+if __name__ == "__main__":
+    asyncio.run(serve(*json.loads(sys.argv[1])))

@@ -1,0 +1,203 @@
+"""Replicas of the previous release and of today's package share a database, and apply each event exactly once."""
+
+import compileall
+import ssl
+from itertools import cycle
+
+import psycopg
+import pytest
+import trio
+
+from tests.proxies.conftest import certificate
+from tests.proxies.running import haproxy_lines, run_haproxy
+from tests.released.deployment import NEW, OLD, Deployment
+from tests.released.programs import extract
+from tests.released.replica import LISTENERS
+from tests.support.postgres import dsn, postgres
+from trio_extreme import open_connection
+from trio_extreme.embedded import open_node
+
+__all__ = ["certificate", "dsn", "postgres"]
+
+pytestmark = [pytest.mark.long, pytest.mark.postgres]
+
+PARTITIONED = [name for name, (_, options) in LISTENERS.items() if "partitions" in options]
+RACED = "orders-raced"
+# Advisory locks make races rare. With these objects before `pg_catalog`, a replica gets every lock and sees no other.
+WITHOUT_LOCKS = """
+    CREATE FUNCTION pg_try_advisory_lock(bigint) RETURNS boolean RETURN pg_try_advisory_lock_shared($1);
+    CREATE VIEW pg_locks AS SELECT * FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid()
+"""
+BLOCKED = """
+    SELECT waiter.pid FROM pg_stat_activity waiter
+    JOIN pg_stat_activity holder ON holder.pid = ANY (pg_blocking_pids(waiter.pid))
+    WHERE waiter.application_name = %s AND holder.application_name = %s
+"""
+
+
+@pytest.fixture(scope="module")
+def old_package(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("release")
+    extract(OLD, ["trio_extreme"], folder)
+    compileall.compile_dir(folder, quiet=2)
+    return folder
+
+
+@pytest.fixture
+async def url(protocol, certificate):
+    """The address of a node with TLS. gRPC also passes through haproxy."""
+    ca = certificate.with_name("ca.pem")
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.load_cert_chain(certificate)
+    if protocol == "tcp":
+        async with open_node(tls=context) as node:
+            yield f"eventstores://admin:changeit@127.0.0.1:{node.port}?tls_ca_file={ca}"
+    else:
+        async with (
+            open_node(version="26.1") as node,
+            run_haproxy(certificate.parent, node.http_port, lines=haproxy_lines("to the proxy")) as proxy,
+        ):
+            yield proxy.url.replace("tls=false", f"tlsCaFile={ca}")
+
+
+@pytest.fixture
+async def service(url, dsn, old_package, tmp_path):
+    with psycopg.connect(dsn, autocommit=True) as db:
+        async with open_connection(url) as conn:
+            service = Deployment(conn, url, db, dsn, old_package=old_package, folder=tmp_path)
+            try:
+                yield service
+            finally:
+                for replica in service.running.copy():
+                    await service.kill(replica)
+
+
+async def keep_writing(service, done):
+    streams = cycle(f"orders-{number}" for number in range(6))
+    while not done.is_set():
+        await service.write(next(streams))
+        # Each event causes up to forty transactions, and a busy machine must keep up.
+        await trio.sleep(1)
+
+
+async def replace(service, outgoing, release, end):
+    """Replace a replica that has dead letters with one of the same version of the read model."""
+    stream = f"orders-of-{outgoing.name}"
+    await service.write(stream, fails_in=outgoing.name)
+    await service.write(stream)
+    await service.until(service.has_dead_letters, outgoing.schema, 2)
+
+    incoming = await service.start(release, version="1")
+    await service.until(service.has_applied, incoming, PARTITIONED)
+    # The releases respect each other's locks.
+    assert [name for name in LISTENERS if service.has_applied(incoming, [name])] == PARTITIONED
+    await end(outgoing)
+    await service.until(service.has_dead_letters, incoming.schema, 0)
+    assert service.who_applied(incoming.schema, stream, 0) == [incoming.name]
+    return incoming
+
+
+@pytest.mark.parametrize("protocol", ["grpc"])
+async def test_deploys_and_rollbacks_during_writes(service):
+    done = trio.Event()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(keep_writing, service, done)
+        old = await service.start(OLD, version="1")
+        await service.until(service.has_applied, old, LISTENERS)
+        new = await replace(service, old, NEW, service.stop)
+        old = await replace(service, new, OLD, service.kill)
+
+        new = await service.start(NEW, version="2")
+        await service.until(service.has_applied, new, LISTENERS)
+        await service.stop(old)
+        await service.write("orders-missed", 5)
+        old = await service.start(OLD, version="1")
+        await service.until(service.has_applied, old, LISTENERS)
+        done.set()
+
+    for replica in new, old:
+        await service.until(service.is_complete, replica.schema)
+        await service.stop(replica)
+        assert service.is_complete(replica.schema)
+        assert service.has_dead_letters(replica.schema, 0)
+
+
+class Races:
+    """Each race is for one event, in all listeners at once. A lock on the read model keeps transactions open."""
+
+    def __init__(self, service, locker):
+        self._service = service
+        self._locker = locker
+        self._count = 0
+
+    async def overlap(self, first, second, *, kill=False):
+        """`second` waits for the checkpoint that `first` has moved, and wins only if `first` never commits."""
+        gate, number = await self._line_up()
+        with self._locker.transaction():
+            self._locker.execute("LOCK applied")
+            await first.open_gate(gate)
+            await self._service.until(self._all_wait, (first.name, "locker"))
+            await second.open_gate(gate)
+            await self._service.until(self._all_wait, (second.name, first.name))
+            if kill:
+                await self._service.kill(first)
+        await self._expect(number, second if kill else first)
+
+    async def park(self, first, second):
+        """`first` makes a dead letter of the event that `second` is handling. `second` loses, and then retries it."""
+        gate, number = await self._line_up(fails_in=first.name)
+        await first.open_gate(gate)
+        await self._service.until(self._service.has_dead_letters, "public", 1)
+        await second.open_gate(gate)
+        await self._expect(number, second)
+
+    async def retry(self, one, other):
+        """Both retry the same dead letter, which does not change the checkpoint."""
+        self._locker.execute("ALTER TABLE applied ADD CONSTRAINT broken CHECK (half = 1) NOT VALID")
+        await self._service.write(RACED)
+        await self._service.until(self._service.has_dead_letters, "public", 1)
+        with self._locker.transaction():
+            self._locker.execute("ALTER TABLE applied DROP CONSTRAINT broken")
+            await self._service.until(self._all_wait, (one.name, other.name), (other.name, one.name))
+        await self._service.until(self._service.is_complete, "public")
+
+    async def _line_up(self, **data):
+        """Write an event, and wait until both replicas have called every handler with it."""
+        self._count += 1
+        gate = f"gate {self._count}"
+        number = await self._service.write(RACED, gate=gate, **data)
+        for replica in self._service.running:
+            await self._service.until(replica.has_printed, *(f"{name} is at {gate}" for name in LISTENERS))
+        return gate, number
+
+    def _all_wait(self, *waiters_and_holders):
+        return sum(len(self._service.column(BLOCKED, *pair)) for pair in waiters_and_holders) == len(LISTENERS)
+
+    async def _expect(self, number, winner):
+        await self._service.until(self._service.is_complete, "public")
+        await self._service.until(self._service.has_dead_letters, "public", 0)
+        assert self._service.who_applied("public", RACED, number) == [winner.name]
+
+
+@pytest.mark.parametrize("protocol", ["tcp"])
+@pytest.mark.parametrize("releases", [(OLD, NEW), (NEW, OLD)], ids=["old_first", "new_first"])
+async def test_each_release_wins_and_loses_races_for_a_checkpoint(service, dsn, releases, monkeypatch):
+    service.db.execute(WITHOUT_LOCKS)
+    monkeypatch.setenv("PGOPTIONS", "-c search_path=public,pg_catalog")
+    one, other = [await service.start(release, stream=RACED) for release in releases]
+    with psycopg.connect(dsn, autocommit=True, application_name="locker") as locker:
+        races = Races(service, locker)
+        # Without partitions, the first race inserts the checkpoint. The others update it.
+        await races.overlap(one, other)
+        await races.overlap(other, one)
+        await races.overlap(one, other, kill=True)
+        one = await service.start(releases[0], stream=RACED)
+        # These come last: a replica that has not noticed the other's retry would queue an event before its gate.
+        await races.park(one, other)
+        await races.retry(one, other)
+        # A batch of this size has a long queue of deferred statements.
+        await service.write(RACED, 12)
+        await service.until(service.is_complete, "public")
+    await service.stop(one)
+    await service.stop(other)
+    assert service.is_complete("public")
