@@ -3,7 +3,7 @@
 from dataclasses import make_dataclass
 from datetime import datetime, timedelta, timezone
 from http import HTTPStatus
-from typing import Annotated, Any, Generic, Literal, TypeVar
+from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
 
 import pytest
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, create_model
@@ -130,6 +130,26 @@ def test_recorded_keeps_the_types_of_values_while_it_marks_fields_at_any_depth()
     body = recorded("Scheduled", Scheduled(at=at, status=HTTPStatus.OK, tags={"new": {Tag()}})).body
     assert (body.at.tzname(), body.status.phrase) == ("CET", "OK")
     assert body.model_dump_json(exclude_unset=True) == body.model_dump_json()
+
+
+def test_recorded_shares_all_but_the_models_that_it_marks_and_their_containers():
+    currency = object()
+
+    class Priced(Edited):
+        _currency: object
+
+        def model_post_init(self, context):
+            self._currency = currency
+
+    class Line(NamedTuple):
+        prices: tuple[int, Priced]
+        notes: list[str]
+
+    given = make_dataclass("Ordered", [("lines", list[Line])], frozen=True)([Line((1, Priced()), [])])
+    body = recorded("Ordered", given).body
+    assert body == given
+    assert body.lines[0].notes is given.lines[0].notes
+    assert [each.lines[0].prices[1].model_fields_set for each in (given, body)] == [set(), {"address", "note"}]
 
 
 def test_recorded_keeps_a_body_that_is_complete_or_does_not_come_back():
