@@ -105,6 +105,7 @@ async def test_a_handler_can_prepare_and_drop_after_the_login_and_after_a_rollba
     async def handle(event, db):
         if event.number in (0, 11):
             await shop.face.do(db.execute(PREPARE))
+        if event.number in (0, 5, 11):
             await shop.face.do(db.execute(DROP))
         await shop.face.do(db.execute(SQL("EXECUTE see ({})").format(event.number)))
         if event.number == 10:

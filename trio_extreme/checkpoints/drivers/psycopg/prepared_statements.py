@@ -112,7 +112,8 @@ class PreparedStatements:
     def count_transaction(self) -> bool:
         """Count a transaction since the last rollback, and return whether rule 5 allows it a `refresh`."""
         self._transactions += 1
-        return self._transactions > (self.threshold or 0)
+        # The first transaction may insert the checkpoint, which is another statement than its update.
+        return self._transactions > 1 + (self.threshold or 0)
 
     @property
     def is_refresh_due(self) -> bool:
