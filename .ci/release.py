@@ -27,7 +27,19 @@ PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
 PYTHONS = [each.split()[-1] for each in PROJECT["classifiers"] if "Python :: 3." in each]
 SUITES = [*(f"tests-{python}" for python in PYTHONS), "lowest", "newest", "long", "simulation"]
 """These sessions run pytest once, so they can resume with the tests that have not passed."""
-CHECKS = ["lint", "types", "docs", "dist", "extras", "former-tests", "released", *SUITES, "seeds", "other-seeds"]
+CHECKS = [
+    "lint",
+    "types",
+    "docs",
+    "dist",
+    "extras",
+    "rolling-deploy",
+    "former-tests",
+    "released",
+    *SUITES,
+    "seeds",
+    "other-seeds",
+]
 """The short ones are first."""
 
 
