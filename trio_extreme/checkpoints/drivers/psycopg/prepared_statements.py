@@ -109,9 +109,12 @@ class PreparedStatements:
         """Note that so many statements could use a name."""
         self._statements_until_refresh -= count
 
-    def count_transaction(self) -> bool:
-        """Count a transaction since the last rollback, and return whether rule 5 allows it a `refresh`."""
+    def count_transaction(self) -> None:
         self._transactions += 1
+
+    @property
+    def is_past_threshold(self) -> bool:
+        """Whether psycopg would have prepared the move of the checkpoint since the last rollback."""
         # The first transaction may insert the checkpoint, which is another statement than its update.
         return self._transactions > 1 + (self.threshold or 0)
 
