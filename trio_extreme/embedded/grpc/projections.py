@@ -10,11 +10,11 @@ from typing import Any
 from uuid import UUID
 
 import trio
-from google.protobuf.json_format import ParseDict
 
 from trio_extreme.embedded.grpc.calls import Call
 from trio_extreme.embedded.grpc.core import Core, Handlers
 from trio_extreme.embedded.grpc.errors import handler_failed
+from trio_extreme.embedded.grpc.values import encode_as_first_field
 from trio_extreme.embedded.projections.own.definition import ENGINE_2, Definition, Mode
 from trio_extreme.embedded.projections.projections import CommandRefused, Projections, Refusal
 from trio_extreme.embedded.requests.acl import ADMINS, EVERYONE, OPERATORS
@@ -22,8 +22,6 @@ from trio_extreme.embedded.requests.clients import NeverAnswered
 from trio_extreme.grpc.calls import CallFailed, Status
 
 _MODES = {"continuous": Mode.CONTINUOUS, "one_time": Mode.ONE_TIME, "transient": Mode.TRANSIENT}
-_MAX_MESSAGES = 260
-"""The nesting of the deepest state that runtime.js allows. Each of its 128 levels is two messages."""
 
 
 class ProjectionService:
@@ -133,10 +131,9 @@ class ProjectionService:
         except NeverAnswered:
             await trio.sleep_forever()
         else:
-            response = call.method.response()
-            ParseDict(value, getattr(response, method.lower()), max_recursion_depth=_MAX_MESSAGES)
+            response = encode_as_first_field(value)
             await core.committer.wait_durable()
-            await call.send_encoded([response.SerializeToString()])
+            await call.send_encoded([response])
 
 
 def _as_json(value: object) -> Any:
