@@ -229,7 +229,8 @@ async def test_a_handler_cannot_end_any_transaction(dsn, method):
 async def test_a_deferred_statement_is_prepared_beside_run(dsn):
     runs = "SELECT sum(generic_plans + custom_plans) FROM pg_prepared_statements WHERE statement ~ '^INSERT INTO sales'"
     async with transactions(dsn) as begin:
-        for number in range(30):
+        # The first six transactions of a connection prepare nothing.
+        for number in range(6 + 30):
             async with begin(number) as db:
                 db.defer(SELL, ["item"])
                 (count,) = await db.run(lambda connection: connection.execute(runs).fetchone())
