@@ -125,11 +125,24 @@ def check(names: list[str]) -> None:
         sys.exit("The package has changed meanwhile. Run this command again, or `keep` the unaffected checks.")
 
 
-def keep(names: list[str]) -> None:
+def forget_tests(name: str, paths: list[str]) -> None:
+    listing = RESULTS / f"{name}.passed"
+    if listing.exists():
+        lines = listing.read_text("utf-8").splitlines(keepends=True)
+        kept = [line for line in lines if not line.partition(" ")[2].startswith(tuple(paths))]
+        listing.write_text("".join(kept), "utf-8")
+
+
+def keep(names: list[str], repeated: list[str]) -> None:
     if missing := [name for name in names if not load_result(name)]:
         sys.exit(f"These checks have no result to keep: {', '.join(missing)}. Run this command with `check` first.")
+    # git spells the paths as pytest does, and fails for a misspelled one.
+    paths = git("ls-files", "--error-unmatch", "--", *repeated).splitlines() if repeated else []
     for name in names:
         result = load_result(name)
+        if paths and name in SUITES:
+            forget_tests(name, paths)
+            result["passed"] = False
         changed = git("diff", "--name-only", result["commit"], "HEAD", "--", *PACKAGE)
         print(f"{name} is kept, although it has not seen the changes to these files:\n{changed}")
         save_result(name, result | {"package": identify_package()})
@@ -150,7 +163,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     steps = parser.add_subparsers(dest="step", required=True)
     steps.add_parser("check", help="run the named checks, or all that remain").add_argument("names", nargs="*")
-    steps.add_parser("keep", help="keep the results that a late fix cannot affect").add_argument("names", nargs="+")
+    keeping = steps.add_parser("keep", help="keep the results that a late fix cannot affect")
+    keeping.add_argument("names", nargs="+")
+    keeping.add_argument("--repeat", nargs="+", default=[], metavar="PATH", help="tests that the suites must run again")
     steps.add_parser("build", help="record and build the release").set_defaults(names=[])
     arguments = parser.parse_args()
     if unknown := [name for name in arguments.names if name not in CHECKS]:
@@ -162,7 +177,7 @@ def main() -> None:
     if arguments.step == "check":
         check(arguments.names)
     elif arguments.step == "keep":
-        keep(arguments.names)
+        keep(arguments.names, arguments.repeat)
     else:
         build()
 

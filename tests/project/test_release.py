@@ -117,6 +117,16 @@ def test_a_suite_resumes_until_it_passes_or_the_package_changes():
     assert count_passed_tests() == 1
 
 
+def test_a_kept_suite_repeats_the_named_tests():
+    release("check")
+    listing = Path("build/release-checks/long.passed")
+    listing.write_text("1 tests/a/test_it.py::test_one\n2 tests/ab/test_it.py::test_two\n", "utf-8")
+    commit({"tests/a/test_it.py": ""})
+    release("keep", "long", "docs", "--repeat", "./tests/a")
+    assert release("check") == ["long"]
+    assert listing.read_text("utf-8").splitlines() == ["2 tests/ab/test_it.py::test_two", "a test"]
+
+
 def test_a_commit_during_a_check_does_not_reach_it_or_count_as_checked(tmp_path):
     session = f"""
 import pathlib, subprocess
