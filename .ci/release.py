@@ -1,7 +1,7 @@
 """Makes a release with sessions of nox: `check` runs the checks, and then `build` records and builds the release.
 
 Rule 1: a check that has passed is not repeated, unless the package has changed since. A corrected test or page
-therefore costs only the checks that remain. To repeat all checks, delete build/release-checks.
+therefore costs only the checks that remain. To repeat all checks, delete .ci/release-checks.
 Rule 2: after a change to the package, the checks that have never passed run first. Whoever has made the change may
 `keep` the results that it cannot affect. That includes the passed tests of a suite that has failed.
 Rule 3: each check runs in its own clone of HEAD, so several can run at once, and later edits do not reach them.
@@ -20,7 +20,7 @@ from tempfile import mkdtemp
 from typing import Any
 
 ROOT = Path(__file__).resolve().parents[1]
-RESULTS = ROOT / "build/release-checks"
+RESULTS = ROOT / ".ci/release-checks"
 """For each check: its outcome, its first commit, its duration, and the state of the package for which it counts."""
 PACKAGE = ["trio_extreme", "_trio_extreme_pytest.py", "pyproject.toml"]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
@@ -51,7 +51,7 @@ def run_session(name: str, checkout: Path = ROOT) -> bool:
     """Return whether the session has passed. By default, nox would skip it if its Python is missing."""
     command = [sys.executable, "-m", "nox", "--error-on-missing-interpreters", "-s", name]
     if name in SUITES:
-        command += ["--", f"--resume={RESULTS / name}.passed"]
+        command += ["--", f"--resume={passed_tests_of(name)}"]
     # With this variable, each of the tests' many processes would compile the package again.
     environment = {key: value for key, value in os.environ.items() if key != "PYTHONDONTWRITEBYTECODE"}
     return subprocess.run(command, cwd=checkout, env=environment, check=False).returncode == 0  # noqa: S603 - our own
@@ -68,10 +68,17 @@ def load_result(name: str) -> dict[str, Any]:
     return json.loads(path.read_text("utf-8")) if path.exists() else {}
 
 
+def passed_tests_of(name: str) -> Path:
+    """Return the list of the tests behind a result. It is too large for git, so another checkout repeats them."""
+    folder = ROOT / "build/release-checks"
+    folder.mkdir(parents=True, exist_ok=True)
+    return folder / f"{name}-{load_result(name).get('commit')}.passed"
+
+
 def save_result(name: str, result: dict[str, Any]) -> None:
     RESULTS.mkdir(parents=True, exist_ok=True)
     draft = RESULTS / f"{name}.draft"
-    draft.write_text(json.dumps(result, indent=2), "utf-8")
+    draft.write_text(json.dumps(result, indent=2) + "\n", "utf-8")
     draft.replace(RESULTS / f"{name}.json")
 
 
@@ -92,7 +99,7 @@ def run_check(name: str) -> None:
     package = identify_package(commit)
     result = load_result(name)
     if result.get("package") != package or result["passed"]:
-        (RESULTS / f"{name}.passed").unlink(missing_ok=True)
+        passed_tests_of(name).unlink(missing_ok=True)
         result = {"passed": False, "commit": commit, "package": package, "minutes": 0}
         save_result(name, result)
     try:
@@ -126,7 +133,7 @@ def check(names: list[str]) -> None:
 
 
 def forget_tests(name: str, paths: list[str]) -> None:
-    listing = RESULTS / f"{name}.passed"
+    listing = passed_tests_of(name)
     if listing.exists():
         lines = listing.read_text("utf-8").splitlines(keepends=True)
         kept = [line for line in lines if not line.partition(" ")[2].startswith(tuple(paths))]
@@ -172,7 +179,8 @@ def main() -> None:
         parser.error(f"there is no check {unknown[0]!r}: choose from {', '.join(CHECKS)}")
     if PROJECT["version"] in tomllib.loads((ROOT / "tests/released/commits.toml").read_text("utf-8")):
         sys.exit(f"{PROJECT['version']} is released. Set a new version in pyproject.toml and trio_extreme/__init__.py.")
-    if changes := git("status", "--porcelain"):
+    ignored = [] if arguments.step == "build" else [f":!{RESULTS.relative_to(ROOT).as_posix()}"]
+    if changes := git("status", "--porcelain", "--untracked-files=all", "--", *ignored):
         sys.exit(f"A release is made from HEAD, so commit or remove these changes first:\n{changes}")
     if arguments.step == "check":
         check(arguments.names)

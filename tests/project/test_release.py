@@ -52,11 +52,13 @@ def commit(files):
         Path(name).parent.mkdir(parents=True, exist_ok=True)
         Path(name).write_text(text, "utf-8")
     git("add", "--all")
-    git("commit", "--quiet", "--message=Change")
+    git("commit", "--quiet", "--allow-empty", "--message=Change")
 
 
 def release(*arguments, failing="", code=0):
     """Return the sessions that the step has run."""
+    if arguments == ("build",):
+        commit({})
     command = [sys.executable, ".ci/release.py", *arguments]
     done = subprocess.run(command, env=os.environ | {"FAILING": failing}, capture_output=True, text=True, check=False)
     assert (done.returncode, "Traceback" in done.stderr) == (code, False), done.stderr
@@ -105,7 +107,7 @@ def test_keeping_a_check_does_not_make_it_pass():
 def test_a_suite_resumes_until_it_passes_or_the_package_changes():
     def count_passed_tests(**outcome):
         release("check", "long", **outcome)
-        return len(Path("build/release-checks/long.passed").read_text("utf-8").splitlines())
+        return len(next(Path("build/release-checks").glob("long-*.passed")).read_text("utf-8").splitlines())
 
     assert count_passed_tests(failing="long", code=1) == 1
     assert count_passed_tests(failing="long", code=1) == 2
@@ -119,7 +121,7 @@ def test_a_suite_resumes_until_it_passes_or_the_package_changes():
 
 def test_a_kept_suite_repeats_the_named_tests():
     release("check")
-    listing = Path("build/release-checks/long.passed")
+    listing = next(Path("build/release-checks").glob("long-*.passed"))
     listing.write_text("1 tests/a/test_it.py::test_one\n2 tests/ab/test_it.py::test_two\n", "utf-8")
     commit({"tests/a/test_it.py": ""})
     release("keep", "long", "docs", "--repeat", "./tests/a")
@@ -137,6 +139,14 @@ print("session", len(pathlib.Path("trio_extreme/__init__.py").read_text()))
     commit({"nox.py": session})
     assert release("check", code=1)[:2] == ["0", "12"]
     assert release("check") == ["12"]
+
+
+def test_another_checkout_continues_from_the_committed_results(monkeypatch):
+    release("check", failing="seeds", code=1)
+    commit({})
+    git("clone", "--quiet", ".", "build/other")
+    monkeypatch.chdir("build/other")
+    assert release("check") == ["seeds", "other-seeds"]
 
 
 def test_an_unknown_check_is_rejected():
