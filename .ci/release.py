@@ -121,7 +121,7 @@ def report() -> None:
     if remaining:
         print(f"Remaining checks: {', '.join(remaining)}")
     else:
-        print("All checks have passed. Run this command with `build` next.")
+        print("All checks have passed. Commit .ci/release-checks, and run this command with `build`.")
 
 
 def check(names: list[str]) -> None:
