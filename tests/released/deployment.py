@@ -76,9 +76,8 @@ class Deployment:
 
     async def kill(self, replica):
         replica.process.kill()
-        with trio.CancelScope(shield=True):
-            await replica.process.stdin.aclose()
-            await replica.process.wait()
+        await replica.process.stdin.aclose()
+        await replica.process.wait()
         self.running.remove(replica)
 
     async def write(self, stream, count=1, **data):

@@ -68,8 +68,9 @@ async def service(url, dsn, old_package, tmp_path):
             try:
                 yield service
             finally:
-                for replica in service.running.copy():
-                    await service.kill(replica)
+                with trio.fail_after(60, shield=True):
+                    for replica in service.running.copy():
+                        await service.kill(replica)
 
 
 async def keep_writing(service, done):
