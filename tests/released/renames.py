@@ -73,6 +73,8 @@ TEXTS = {
     'for module in ("servers", "copier")': 'for module in ("reading.servers", "copier")',
     # A regular expression that names modules.
     "(faces|aio|blocking)": "(bridge|aio|blocking)",
+    # Queries for the lock of a listener. The marks of all sessions are advisory locks too, but with two numbers.
+    "WHERE locktype = 'advisory'": "WHERE objsubid = 1 AND locktype = 'advisory'",
     # Quotations from messages.
     "no StreamEventAppeared": "an event that cannot be decoded",
     '"other fields" in warning': '"stored fields differ" in warning',

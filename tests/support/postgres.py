@@ -167,8 +167,8 @@ def running_postgres(*, fsync: bool = False) -> Iterator[Postgres]:
 
 
 @contextmanager
-def running_pgbouncer(server, mode, **settings):
-    """Yield the address of a PgBouncer in front of the server, with this `pool_mode`."""
+def running_pgbouncer(server, mode, *, other_user=None, **settings):
+    """Yield the address of a PgBouncer with this `pool_mode`. With `other_user`, it serves all databases."""
     program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
     if program is None:
         raise RuntimeError("these tests need PgBouncer: apt-get install pgbouncer")
@@ -176,9 +176,11 @@ def running_pgbouncer(server, mode, **settings):
     dsn = server.dsn.replace(f":{server.port}/", f":{port}/")
     settings |= {"listen_addr": "127.0.0.1", "listen_port": port, "unix_socket_dir": "", "pool_mode": mode}
     settings |= {"auth_type": "plain", "auth_file": "users"}
-    lines = ["[databases]", f"postgres = host=127.0.0.1 port={server.port}", "[pgbouncer]"]
+    users = ["tester", other_user] if other_user else ["tester"]
+    databases = "*" if other_user else "postgres"
+    lines = ["[databases]", f"{databases} = host=127.0.0.1 port={server.port}", "[pgbouncer]"]
     with TemporaryDirectory(prefix="pgbouncer-") as name, Path(name, "log").open("w") as log:
-        Path(name, "users").write_text(f'"tester" "{PASSWORD}"\n')
+        Path(name, "users").write_text("".join(f'"{user}" "{PASSWORD}"\n' for user in users))
         Path(name, "ini").write_text("\n".join([*lines, *(f"{key} = {value}" for key, value in settings.items()), ""]))
         if AS_USER:
             os.chown(name, AS_USER["user"], AS_USER["group"])
