@@ -20,6 +20,7 @@ from trio_extreme.errors import CertificateRefused, ConnectionLost, InvalidArgum
 from trio_extreme.model.certificate_files import ca_file_of, current_context
 from trio_extreme.model.nodes import join_address
 from trio_extreme.model.spelling import Spelling
+from trio_extreme.net.alpn import offering
 from trio_extreme.net.names import AddressInfo, connect_to_any, look_up
 from trio_extreme.net.tls_records import wrap_client
 
@@ -112,16 +113,16 @@ async def start_tls(
     """
     spelling = spelling or Spelling()
     try:
-        context = current_context(tls) if isinstance(tls, ssl.SSLContext) else default_context()
-        # A new connection takes the list that its context has at this moment.
-        context.set_alpn_protocols(["h2" if http2 else "http/1.1"])
-        secure = wrap_client(stream, context, name, READ_SIZE)
+        context = default_context() if isinstance(tls, bool) else current_context(tls)
+        with offering(context, http2=http2):
+            # The final dot of an absolute name is only for DNS (RFC 6066, section 3).
+            secure = wrap_client(stream, context, name.removesuffix("."), READ_SIZE)
         await secure.do_handshake()
     except BaseException as error:
         with trio.CancelScope(shield=True):
             await trio.aclose_forcefully(stream)
         if isinstance(error, trio.BrokenResourceError):
-            ca_file = ca_file_of(tls) if isinstance(tls, ssl.SSLContext) else None
+            ca_file = None if isinstance(tls, bool) else ca_file_of(tls)
             failure = _handshake_failure(error.__cause__, name, spelling, ca_file, http2=http2)
             raise failure from error  # noqa: ASYNC104 - not a cancellation
         if isinstance(error, ValueError):
@@ -180,8 +181,8 @@ def _handshake_failure(
     # Python does not know the name of this alert with every OpenSSL, but has its text.
     if isinstance(cause, ssl.SSLError) and "no application protocol" in str(cause):
         return ConnectionLost(
-            "the peer does not offer the protocol in the TLS handshake (ALPN): gRPC needs h2, and the web interface "
-            "http/1.1. If it is a proxy, turn that on for this port"
+            "the peer does not offer the protocol in the TLS handshake (ALPN): gRPC needs h2. "
+            "If it is a proxy, turn that on for this port"
         )
     why = cause.reason if isinstance(cause, ssl.SSLError) and cause.reason else "it closed the connection"
     advice = (
