@@ -73,8 +73,10 @@ def in_template(source):
 
 
 @pytest.fixture(autouse=True)
-def log_levels():
-    """An example sets the levels of loggers."""
+def log_levels(monkeypatch):
+    """An example sets the levels of loggers, and adds a filter to the handlers, which pytest keeps for later tests."""
+    for handler in logging.getLogger().handlers:
+        monkeypatch.setattr(handler, "filters", list(handler.filters))
     loggers = [logging.getLogger(), logging.getLogger("trio_extreme"), logging.getLogger("trio_extreme.handler_errors")]
     levels = [logger.level for logger in loggers]
     yield

@@ -59,6 +59,8 @@ VALID = {
     "esdb://h?keepAliveInterval=1000&keepAliveTimeout=500": grpc(heartbeat_interval=1, heartbeat_timeout=0.5),
     "esdb://h?maxDiscoverAttempts=3&discoveryInterval=500": grpc(first_attempts=3, reconnect_delay=0.5),
     "esdb://h?connectionName=me&throwOnAppendFailure=false&keepAliveInterval=-1": grpc(connection_name="me"),
+    "esdb://h?dnsDiscover=true&feature=dns-lookup": Settings(grpc=True, cluster_dns="h", tls=True),
+    "esdb://h?nodePreference=read_only_replica": grpc(mode="replica"),
     # The .NET client.
     "ConnectTo=tcp://admin:changeit@h:1114": Settings(host="h", port=1114, username="admin", password="changeit"),
     "connect to = tcp://h ;": Settings(host="h"),

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 import trio
 
 from trio_extreme.model.events import RecordedEvent
+from trio_extreme.model.warning_codes import with_code
 
 logger = logging.getLogger("trio_extreme.commands")
 
@@ -42,6 +43,7 @@ class RepeatWarnings:
                 cause.number,
                 cause.stream,
                 cause.type,
+                extra=with_code("duplicate-cause"),
             )
 
     def _warn_of_lacking(self, cause: RecordedEvent, streams: str, lacking: Sequence[str]) -> None:

@@ -16,6 +16,7 @@ from trio_extreme.errors import ConnectionLost
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.indexes import index_named_by
 from trio_extreme.model.values import Credentials
+from trio_extreme.model.warning_codes import with_code
 from trio_extreme.operations.filtering import CheckFilterSupport, ServerTraits
 
 logger = logging.getLogger("trio_extreme.connection")
@@ -108,4 +109,7 @@ class FilterSupport:
     def _log_missing(self) -> None:
         if not self._logged:
             self._logged = True
-            logger.warning("the server is older than 20.6 and does not filter: all events are sent and filtered here")
+            logger.warning(
+                "the server is older than 20.6 and does not filter: all events are sent and filtered here",
+                extra=with_code("client-side-filter"),
+            )

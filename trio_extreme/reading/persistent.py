@@ -75,6 +75,7 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         self._batch_size = min(MAX_TAKE, max(ITEMS_PER_TURN, in_flight // 2))
         self._auto_ack = auto_ack
         self._on_error = on_error
+        self._has_sent_stop = False
         self._buffer = PersistentBuffer(
             stream,
             2 * in_flight,
@@ -416,6 +417,14 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         connection = self._buffer.connection
         if not ids or connection is None:
             return
+        if nak is not None and nak[0] is NakAction.STOP and not self._has_sent_stop:
+            self._has_sent_stop = True
+            logger.warning(
+                "%s: NakAction.STOP stops nothing, and the server drops the event. To stop and keep the event, break "
+                "out of a loop without auto_ack before you ack it, or use a GroupListener with on_error=Stop(). To "
+                "drop events without this warning, use NakAction.SKIP",
+                self._name,
+            )
         if nak is not None and nak[0] in NOT_HANDLED:
             for name in aliased_events(ids):
                 logger.error(

@@ -160,3 +160,16 @@ async def test_the_users_code_may_choose_another_function(conn, reported):
     decoding = handling(OrderPlaced, types=Envelopes(OrderPlaced))
     for handle in decoding, routing, Handlers.all(routing), AsyncMock(Handlers):
         assert await reported(listener(conn, handle, Filter.by_type("Sealed"))) == []
+
+
+async def test_a_fanout_listener_needs_no_older_names_and_no_rebuild(conn, reported, caplog):
+    types = EventTypes()
+    types.add(OrderPlaced, older={"Bought": None})
+    handlers = handling(OrderPlaced, types=types)
+    assert await reported(FanoutListener(conn, ALL, handlers, filter=ORDERS)) == []
+    assert await reported(FanoutListener(conn, ALL, handlers, filter=Filter.by_type("Paid"))) == ["'OrderPlaced'"]
+    assert "rebuild" not in caplog.text
+    both = FanoutListener(conn, ALL, handlers, filter=ORDERS), listener(conn, handlers, name="totals")
+    assert await reported(*both) == ["'Bought'"]
+    assert "listener 'totals' has" in caplog.text
+    assert "rebuild" in caplog.text

@@ -17,6 +17,7 @@ from trio_extreme.errors import projection_of
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.indexes import index_named_by
 from trio_extreme.model.values import Credentials
+from trio_extreme.model.warning_codes import with_code
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.reminders import FIRST_REMINDER
 
@@ -39,7 +40,9 @@ async def expecting_stream(
             if await engine.filter_support.find_index(filter, credentials, engine.requests.deadline()) is None:
                 return
             if not [event async for event in conn.read_all(count=1, filter=filter, credentials=credentials)]:
-                logger.warning("a listener waits for index %r, which is empty; %s", index, advice)
+                logger.warning(
+                    "a listener waits for index %r, which is empty; %s", index, advice, extra=with_code("empty-source")
+                )
 
     async def look_at_stream() -> None:
         await trio.sleep(FIRST_REMINDER)
@@ -49,10 +52,10 @@ async def expecting_stream(
             msg = "a listener waits for stream %r, which does not exist; "
             if advice:
                 msg += "%s. If the server's projection %s splits names elsewhere, check that it is running"
-                logger.warning(msg, stream, advice, projection_of(stream))
+                logger.warning(msg, stream, advice, projection_of(stream), extra=with_code("empty-source"))
             else:
                 msg += "if it should have events, enable the server's projection %s, which writes it"
-                logger.warning(msg, stream, projection_of(stream))
+                logger.warning(msg, stream, projection_of(stream), extra=with_code("empty-source"))
 
     if projection_of(stream) is None and not advice:
         yield

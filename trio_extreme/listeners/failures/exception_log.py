@@ -8,9 +8,18 @@ from typing import Any
 
 from trio_extreme.listeners.diagnostics.stalls import describe
 from trio_extreme.listeners.handlers import name_failed
+from trio_extreme.model.typed.unreadable import is_from_decoding
 
 _LOGGER_NAME = "trio_extreme.handler_errors"
 _TURN_ON = f"logging.getLogger({_LOGGER_NAME!r}).setLevel(logging.ERROR)"
+
+
+def failed_step(given: Any, error: Exception) -> str:
+    """Return what has raised the error for an event or a list of events: "decoding" or "handler"."""
+    events = given if isinstance(given, list) else [given]
+    # A handler can also fail to decode some other event, for example while it runs a command.
+    is_unreadable = any(is_from_decoding(error, event.stream, event.number, event.type) for event in events)
+    return "decoding" if is_unreadable else "handler"
 
 
 class HandlerErrors:

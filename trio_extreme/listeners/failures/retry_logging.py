@@ -10,7 +10,7 @@ from typing import TypeVar
 import trio
 
 from trio_extreme.listeners.diagnostics.stalls import HANDLER, Waits, describe
-from trio_extreme.listeners.failures.exception_log import HandlerErrors
+from trio_extreme.listeners.failures.exception_log import HandlerErrors, failed_step
 from trio_extreme.listeners.failures.tracebacks import format_traceback
 from trio_extreme.net.reminders import FIRST_REMINDER, Reminder
 from trio_extreme.operations.base import UNAVAILABLE
@@ -100,7 +100,7 @@ class Retries:
         # Further retries of one event with the same cause are not logged here, because `Waits` reports that stall.
         elif (retries and cause == self._series.cause) or not self._series.is_to_be_logged(cause):
             return
-        msg = "%s retries %s, whose handler raised %s\n%s\n%s"
+        msg = f"%s retries %s, whose {failed_step(given, error)} raised %s\n%s\n%s"
         hint = self._errors.hint(given, error)
         logger.warning(msg, self._waits.who, describe(given), type(error).__name__, cause, hint)
 
@@ -119,5 +119,5 @@ class Tracebacks:
             self._series = _Series(cause)
         elif not self._series.is_to_be_logged(cause):
             return
-        msg = "%s has the dead letter %s, whose handler raised %s\n%s\n%s"
+        msg = f"%s has the dead letter %s, whose {failed_step(event, error)} raised %s\n%s\n%s"
         logger.warning(msg, self._who, event, type(error).__name__, cause, self._errors.hint(event, error))

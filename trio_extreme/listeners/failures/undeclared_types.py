@@ -25,6 +25,7 @@ import trio
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.model.events import Event
+from trio_extreme.model.warning_codes import with_code
 from trio_extreme.net.reminders import FIRST_REMINDER
 from trio_extreme.operations.base import NO_ANSWER
 
@@ -147,6 +148,7 @@ class UndeclaredTypes:
             "%s.decode reads events of type %r, which the EventTypes do not contain. If decode fails for the first "
             "such event after a start, the event is taken for another program's.%s To make the type safe, %s",
             *(self._class_name, event.type, loss, _DECLARING),
+            extra=with_code("undeclared-event-type"),
         )
 
     def note_failure(self, event: Event, error: Exception) -> bool:

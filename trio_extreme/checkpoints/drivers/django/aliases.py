@@ -17,6 +17,8 @@ from typing import Any
 from django.db import Error, connections  # pyright: ignore[reportMissingImports]
 from django.db.backends.signals import connection_created  # pyright: ignore[reportMissingImports]
 
+from trio_extreme.model.warning_codes import with_code
+
 logger = logging.getLogger("trio_extreme.listeners")
 
 _SWAP_PATH = """
@@ -119,6 +121,7 @@ class KeptConnectionWatch:
             "listener's run. That connection is outside the listener's transaction, so its changes can be applied "
             "twice. Use the handler's db, or look up django.db.connections[%(alias)r] in each call",
             {"alias": self._alias},
+            extra=with_code("django-kept-connection"),
         )
 
 

@@ -14,6 +14,8 @@ from typing import Any
 
 from django.db import connections, router  # pyright: ignore[reportMissingImports]
 
+from trio_extreme.model.warning_codes import with_code
+
 logger = logging.getLogger("trio_extreme.listeners")
 
 _current: ContextVar[RouterWatch | None] = ContextVar("router_watch", default=None)
@@ -63,6 +65,7 @@ class RouterWatch:
             "    if django.db.connections[%(write)r].in_atomic_block:\n"
             "        return %(write)r",
             {"model": model, "read": alias, "write": self._alias},
+            extra=with_code("django-router"),
         )
 
 

@@ -10,6 +10,7 @@ import logging
 import threading
 
 from trio_extreme.checkpoints.drivers.base import Connection
+from trio_extreme.model.warning_codes import with_code
 
 logger = logging.getLogger("trio_extreme.listeners")
 
@@ -51,4 +52,5 @@ class OutsideWrites:
                 "there again. Unless those writes are idempotent, move the table into the version, or write to it "
                 "from a listener whose store has no version",
                 *(listener, schema, ", ".join(sorted(unreported))),
+                extra=with_code("write-outside-version"),
             )
