@@ -14,6 +14,7 @@ from trio_extreme.embedded.groups.log_groups import LogGroup
 from trio_extreme.embedded.groups.streams import GroupStreams, LogSettings, Settings
 from trio_extreme.embedded.requests.acl import ADMINS, ALL_STREAM, OPERATORS, Identity, has_role, is_allowed
 from trio_extreme.embedded.requests.clients import COMPLETED, Client, Refusal, Request, require
+from trio_extreme.embedded.requests.restarts import Restarts
 from trio_extreme.embedded.requests.subscriptions import DropReason, Hub
 from trio_extreme.embedded.storage.metadata import Right
 from trio_extreme.embedded.storage.records import Record
@@ -48,6 +49,7 @@ class Groups:
         self._consumers: dict[tuple[Client, bytes], tuple[Group, Consumer]] = {}
         #: Returns whether a fault still holds back the confirmation of this consumer.
         self.is_unconfirmed: Callable[[Client, bytes], bool] = lambda _, __: False
+        self.restarts = Restarts(self._reload, self._version.restarts_for)
         hub.on_write = self._take
         self.load()
 
@@ -79,6 +81,10 @@ class Groups:
         for client, correlation in self._consumers:
             client.reply(Command.SUBSCRIPTION_DROPPED, correlation)
         self._groups, self._by_stream, self._consumers = {}, {}, {}
+
+    def _reload(self) -> None:
+        self.unload()
+        self.load()
 
     def all(self) -> Sequence[Group]:
         """Return all groups, in the order in which they were created."""

@@ -90,11 +90,6 @@ class Core:
         for _ in range(self.random.choice(_HEAD_STARTS)):
             await self.injector.wait_unpaused()
 
-    def restart_groups(self) -> None:
-        """Reload all groups from storage, and drop their consumers."""
-        self.service.groups.unload()
-        self.service.groups.load()
-
 
 Handlers: TypeAlias = dict[str, Callable[[Core, Call], Awaitable[None]]]
 """The function that answers each method, by its name in `METHODS`."""

@@ -20,17 +20,18 @@ async def start_scavenge(core: Core, call: Call) -> None:
 async def stop_scavenge(core: Core, call: Call) -> None:
     options = (await call.receive_only(ADMINS, OPERATORS)).options
     scavenging = core.service.scavenging
-    if not scavenging.is_running or options.scavenge_id != scavenging.id:
-        raise CallFailed(Status.NOT_FOUND, "Scavenge id was invalid.", exception="scavenge-not-found")
-    scavenging.stop()
-    await call.send(scavenge_id=options.scavenge_id, scavenge_result="Stopped")
+    stopped = await scavenging.stop_by_id(options.scavenge_id)
+    if stopped is None:
+        running = {"scavenge_id": scavenging.id} if scavenging.is_running else {}
+        raise CallFailed(Status.NOT_FOUND, "Scavenge id was invalid.", exception="scavenge-not-found", **running)
+    await call.send(scavenge_id=stopped, scavenge_result="Stopped")
 
 
 async def restart_groups(core: Core, call: Call) -> None:
     await call.receive_only(ADMINS, OPERATORS)
     # Followers have no groups.
     if core.service.state is State.MASTER:
-        core.restart_groups()
+        core.service.groups.restarts.begin()
     await call.send()
 
 

@@ -209,8 +209,8 @@ async def restart(core: Core, call: Call) -> None:
     await call.receive_only()
     if not core.service.groups.may_change(call.identity):
         raise access_denied()
-    _require_leader(core)
-    core.restart_groups()
+    if core.service.state is not State.MASTER or not core.service.groups.restarts.begin():
+        raise _error("Fail", "", "", reason="Persistent Subscriptions cannot be restarted as it is in the wrong state.")
     await call.send()
 
 
@@ -227,8 +227,8 @@ HANDLERS: Handlers = {
 
 
 def _require_leader(core: Core) -> None:
-    """Only the leader knows the state of groups."""
-    if core.service.state is not State.MASTER:
+    """Only the leader knows the state of groups, and not while it restarts them."""
+    if core.service.state is not State.MASTER or core.service.groups.restarts.is_running:
         raise CallFailed(Status.UNAVAILABLE, "Server Is Not Ready")
 
 

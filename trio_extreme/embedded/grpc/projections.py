@@ -52,6 +52,8 @@ class ProjectionService:
         assert call.identity is not None
         emits, tracks = continuous.emit_enabled, continuous.track_emitted_streams
         is_engine_2 = core.store.version.has_new_projections and options.engine_version == ENGINE_2
+        if is_engine_2 and tracks:
+            raise handler_failed()
         definition = Definition(
             options.query, call.identity, _MODES[kind], emits=emits, tracks_emitted=tracks, is_engine_2=is_engine_2
         )
@@ -118,7 +120,9 @@ class ProjectionService:
     async def restart(self, _core: Core, call: Call) -> None:
         """Restart all projections from their checkpoints."""
         await call.receive_only(ADMINS, OPERATORS)
-        self._projections.restart()
+        if not self._projections.restarts.begin():
+            text = "Projection Subsystem cannot be restarted as it is in the wrong state: Restarting"
+            raise CallFailed(Status.FAILED_PRECONDITION, text)
         await call.send()
 
     async def _send_state(self, method: str, core: Core, call: Call) -> None:

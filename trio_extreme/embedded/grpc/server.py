@@ -39,6 +39,8 @@ class GrpcServer:
         handlers |= operations.HANDLERS | information.HANDLERS
         if self._version.appends_to_several:
             handlers |= appends.HANDLERS
+        if not self._version.restarts_groups_over_grpc:
+            del handlers["PersistentSubscriptions/RestartSubsystem"]
         if self._version.truncates_parked:
             handlers["PersistentSubscriptions/TruncateParked"] = persistent.truncate_parked
         if core.service.projections is not None:

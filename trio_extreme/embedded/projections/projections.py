@@ -27,6 +27,7 @@ from trio_extreme.embedded.projections.standard import DELAY, StandardProjection
 from trio_extreme.embedded.projections.state import STREAM, ProjectionState
 from trio_extreme.embedded.requests.acl import ADMINS, OPERATORS, Identity, has_role
 from trio_extreme.embedded.requests.clients import NeverAnswered
+from trio_extreme.embedded.requests.restarts import Restarts
 from trio_extreme.embedded.requests.subscriptions import Hub
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE
 from trio_extreme.embedded.storage.storage import MemoryStorage
@@ -92,6 +93,7 @@ class Projections:
         self._host = Host(store, Engine(), self._write)
         self._own: dict[str, Projection] = {}
         self._runner = Runner(self._host.engine, self._own, self._wait_writable, self._on_idle)
+        self.restarts = Restarts(self.restart, store.version.restarts_for)
         self._load()
         hub.on_publish.append(self._runner.wake)
 
@@ -166,9 +168,10 @@ class Projections:
     def figures(self, name: str) -> dict[str, Any]:
         """Return the status and statistics of a projection."""
         found = self.find(name)
+        loading = {"status": "Loading"} if self.restarts.is_running else {}
         if isinstance(found, ProjectionState):
-            return self.standard.figures_of(found)
-        return {"name": name, "effectiveName": name, **_USUAL_FIGURES, **found.figures()}
+            return {**self.standard.figures_of(found), **loading}
+        return {"name": name, "effectiveName": name, **_USUAL_FIGURES, **found.figures(), **loading}
 
     def read(self, name: str, partition: str) -> tuple[Any, Any]:
         """Return the state and the result of a partition. Raises `NeverAnswered` if the query does not compile."""

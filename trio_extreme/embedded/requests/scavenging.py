@@ -13,6 +13,8 @@ from dataclasses import dataclass
 from functools import partial
 from uuid import UUID
 
+import trio
+
 from trio_extreme.embedded.requests.acl import ADMINS, OPERATORS, has_role
 from trio_extreme.embedded.requests.clients import Request
 from trio_extreme.embedded.requests.scavenge_history import POINTS, Report, ScavengeHistory, completed, started
@@ -74,6 +76,22 @@ class Scavenging:
     def stop(self) -> None:
         """End the running scavenge, as an operator does."""
         self._report(self._end("Stopped"))
+
+    async def stop_by_id(self, id: str) -> str | None:
+        """Stop the scavenge that a client names, and return its id once it has ended. None if it is not running."""
+        await trio.lowlevel.checkpoint()
+        version = self._store.version
+        run = self._running
+        running_id = self.id
+        if run is None or not (id == running_id or (id == "current" and version.stops_current_scavenge)):
+            return None
+        try:
+            await trio.sleep(version.stops_scavenges_after)
+        finally:
+            # The scavenge also stops if the client has left.
+            if run is self._running:
+                self.stop()
+        return running_id
 
     def interrupt(self) -> None:
         """Abandon the running scavenge, like a killed server. That is reported once the node is back."""

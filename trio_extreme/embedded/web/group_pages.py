@@ -51,12 +51,19 @@ class GroupPages:
         web.add("GET", "/subscriptions/{stream}/{group}/info", self.details, roles=see)
         replay = frozenset((ADMINS, OPERATORS)) if version.checks_access_first else see
         web.add("POST", "/subscriptions/{stream}/{group}/replayParked", self.replay, roles=replay)
+        if version.restarts_subsystems:
+            web.add("POST", "/subscriptions/restart", self.restart, roles=replay)
         # Servers also deliver events and change groups over HTTP. The node does not.
         for events in ("/subscriptions/{stream}/{group}", "/subscriptions/{stream}/{group}/{count}"):
             web.add("GET", events, self.all, roles=see, kinds=())
         web.add("POST", "/subscriptions/{stream}/{group}", lambda _: web.empty(501), roles=replay, reads_json=True)
 
+    def restart(self, _: PageRequest) -> Response:
+        return as_json("Restarting") if self._groups.restarts.begin() else self._web.empty(400)
+
     def all(self, visit: PageRequest) -> Response:
+        if self._groups.restarts.is_running:
+            return self._web.empty(503)
         return as_json([self._summary(group, visit) for group in self._groups.all()])
 
     def of_stream(self, visit: PageRequest) -> Response:
@@ -116,6 +123,8 @@ class GroupPages:
         }
 
     def details(self, visit: PageRequest) -> Response:
+        if self._groups.restarts.is_running:
+            return self._web.empty(503)
         group = self._groups.find(visit.parts["stream"], visit.parts["group"])
         if group is None:
             return plain(404, "", kind=JSON)

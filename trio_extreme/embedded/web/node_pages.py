@@ -24,6 +24,7 @@ from trio_extreme.embedded.web.http import (
     JSON,
     TEXT,
     XML,
+    Later,
     PageRequest,
     Web,
     as_json,
@@ -86,6 +87,8 @@ class NodePages:
             web.add("GET", "/admin/scavenge/current", self.current_scavenge, roles=for_operators, reads_log=False)
         if self._version.shows_last_scavenge:
             web.add("GET", "/admin/scavenge/last", self.last_scavenge, roles=for_operators, reads_log=False)
+        if self._version.stops_scavenges:
+            web.add("DELETE", "/admin/scavenge/{id}", self.stop_scavenge, roles=for_operators, reads_log=False)
         if web.rules.has_health_check:
             is_new = web.rules.has_new_health_check
             for method in ("GET", "HEAD"):
@@ -134,6 +137,17 @@ class NodePages:
     def last_scavenge(self, _: PageRequest) -> Response:
         scavenging = self._service.scavenging
         return as_json(_describe_scavenge(scavenging.id) | {"scavengeResult": scavenging.result})
+
+    def stop_scavenge(self, visit: PageRequest) -> Later:
+        return partial(self._stop_scavenge, visit.parts["id"])
+
+    async def _stop_scavenge(self, id: str) -> Response:
+        scavenging = self._service.scavenging
+        if stopped := await scavenging.stop_by_id(id):
+            return as_json(stopped)
+        if scavenging.is_running and self._version.names_running_scavenge:
+            return as_json(scavenging.id, status=404)
+        return self._web.empty(404)
 
     def _redirect(self, page: str, _: PageRequest) -> Response:
         return plain(302, "Moved", ("location", f"{self._node.web_address}/web/{page}"))

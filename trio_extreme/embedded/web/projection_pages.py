@@ -43,6 +43,8 @@ class ProjectionPages:
         for kind, mode in _MODES.items():
             add("GET", f"/projections/{kind}", partial(self._list, [mode]))
             add("POST", f"/projections/{kind}", partial(self._create, mode), ANY_USER)
+        if version.restarts_subsystems:
+            web.add("POST", "/projections/restart", self._restart, roles=projections.managers, reads_json=True)
         here = "/projection/{name}"
         add("GET", here, lambda visit: as_json(self._describe(visit.parts["name"], visit)))
         add("GET", f"{here}/statistics", self._show_statistics)
@@ -138,6 +140,9 @@ class ProjectionPages:
         return as_json(self._web.document("config", {"emitEnabled": emits, **CONFIG}))
 
     # Changing
+
+    def _restart(self, _: PageRequest) -> Response:
+        return as_json("Restarting") if self._projections.restarts.begin() else self._web.empty(400)
 
     def _create(self, mode: Mode, visit: PageRequest) -> Later:
         name = visit.query.get("name", "")
