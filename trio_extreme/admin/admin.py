@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from typing import Any, Literal
 
-from trio_extreme.admin import groups, projections, users
+from trio_extreme.admin import groups, projections, restarts, users
 from trio_extreme.admin.deploying import Deployment
 from trio_extreme.admin.details import ProjectionDetails, UserDetails
 from trio_extreme.admin.sending import Sender
@@ -185,6 +185,7 @@ class Admin:
         emit: bool = False,
         track_emitted_streams: bool | None = None,
         reset: bool = False,
+        engine: int | None = None,
         watch: float = _WATCH,
         credentials: Credentials | None = None,
     ) -> Literal["created", "updated", "unchanged"]:
@@ -196,13 +197,14 @@ class Admin:
         An update keeps the projection's state. If the new query has different sources or event types, the projection
         can receive old events. Pass `reset=True` to restart it from the beginning after an update.
 
-        The other arguments are the same as for `create_projection`. An update cannot change `track_emitted_streams`, so
-        a value that differs from the stored value raises `InvalidArgument`. None accepts either stored value.
+        The other arguments are the same as for `create_projection`. An update cannot change `track_emitted_streams` or
+        `engine`, so a value that differs from the stored value raises `InvalidArgument`. None accepts either stored
+        value. Over the web interface, `engine` is compared only if the projection is running or has a position.
 
         Raises `ProjectionFaulted` as `create_projection` does, even if the projection was unchanged.
         """
         deployment = Deployment(self._sender, credentials, name, watch)
-        return await deployment.ensure(query, emit=emit, track=track_emitted_streams, reset=reset)
+        return await deployment.ensure(query, emit=emit, track=track_emitted_streams, reset=reset, engine=engine)
 
     async def create_projection(
         self,
@@ -212,6 +214,7 @@ class Admin:
         emit: bool = False,
         track_emitted_streams: bool = False,
         enabled: bool = True,
+        engine: int = 1,
         watch: float = _WATCH,
         credentials: Credentials | None = None,
     ) -> None:
@@ -221,6 +224,9 @@ class Admin:
         records the emitted streams, so that `delete_projection` can delete them. With `enabled=False`, the projection
         is created but not started. That option requires the server's web interface.
 
+        `engine=2` selects the experimental engine of servers from 26.1, which does not support `track_emitted_streams`
+        or resets. For an older server, this method raises `Unsupported` and creates nothing.
+
         Servers accept any query, and mark the projection as faulted only afterwards. This method therefore polls the
         projection until it has caught up, for at most `watch` seconds. If the projection faults in that time, the
         method raises `ProjectionFaulted` with the server's reason. The faulted projection stays on the server, and you
@@ -229,7 +235,7 @@ class Admin:
         Also raises `ProjectionExists` and `ProjectionsNotRunning`.
         """
         operation = projections.create(
-            name, query, emit=emit, track_emitted_streams=track_emitted_streams, enabled=enabled
+            name, query, emit=emit, track_emitted_streams=track_emitted_streams, enabled=enabled, engine=engine
         )
         await Deployment(self._sender, credentials, name, watch).change(operation)
 
@@ -307,6 +313,18 @@ class Admin:
         """
         await Deployment(self._sender, credentials, name).reset()
 
+    async def restart_projections(self, *, credentials: Credentials | None = None) -> None:
+        """Restart all projections from their checkpoints, and wait until those that were running are running again.
+
+        Transient projections are removed. Stopped projections stay stopped. The user must be an admin or an operator.
+        If another restart is in progress, this restart follows it.
+
+        Raises `OutcomeUnknown` if the projections are not back within `operation_timeout`, and `ProjectionFaulted` if a
+        running projection comes back faulted. Also raises `ProjectionsNotRunning`, and `Unsupported` for a server
+        before 20.10. Cancelling the call does not stop a restart that has begun.
+        """
+        await restarts.restart_projections(self._sender, credentials)
+
     # --- groups of persistent subscriptions
 
     async def groups(self, stream: str | None = None, *, credentials: Credentials | None = None) -> list[GroupSummary]:
@@ -319,6 +337,20 @@ class Admin:
     async def group(self, stream: str, group: str, *, credentials: Credentials | None = None) -> GroupDetails:
         """Return a persistent subscription (group) with its settings and consumers. Raises `GroupNotFound`."""
         return await self._sender.send(groups.look_up(stream, group), credentials)
+
+    async def restart_groups(self, *, credentials: Credentials | None = None) -> None:
+        """Restart all groups. A group with the default start (`END`) and no checkpoint loses its waiting events.
+
+        Other persistent subscriptions (groups) can lose events in the same cases as after an update or an election, for
+        example if they have a filter. Consumers reconnect, and receive the events after the checkpoint again.
+
+        The call returns when all groups are back. The user must be an admin or an operator. If another restart is in
+        progress, this restart follows it.
+
+        Raises `OutcomeUnknown` if the groups are not back within `operation_timeout`. Raises `Unsupported` for a server
+        before 20.10. Cancelling the call does not stop a restart that has begun.
+        """
+        await restarts.restart_groups(self._sender, credentials)
 
     async def replay_parked(
         self, stream: str, group: str, *, stop_at: int | None = None, credentials: Credentials | None = None

@@ -29,6 +29,8 @@ class Operation(Generic[T]):
     over_grpc: Callable[[Grpc], Awaitable[T]]
     #: True if the web interface cannot do it. `over_http` then only explains that to a user without gRPC.
     needs_grpc: bool = False
+    #: True if it concerns the node that is asked, and so must not go to the leader.
+    is_for_node: bool = False
 
 
 def change(request: AdminRequest, method: str, /, **options: Any) -> Operation[None]:
