@@ -137,9 +137,22 @@ def test_the_engine_and_the_spelling_of_javascript_are_told_apart(move):
         node = move.old._node
         trio.from_thread.run(create_by_http, node, name, query(""), parameters, trio_token=move.old._token)
     steps = move.mend()
-    assert ["lower" in step for step in steps if "projection create" in step] == [True]
-    assert any(step.startswith("# projection 'two' has engine 2, which no command creates") for step in steps)
+    lower, two = [step for step in steps if "projection create" in step]
+    assert ("lower" in lower, "--engine" in lower, two.startswith("# ")) == (True, False, True)
     assert move.check() == {}
+    move.follow(two.removeprefix("# "))
+    assert_has_engine_2(move.new, "two", emit=True)
+
+
+def assert_has_engine_2(server, name, **options):
+    outcome = use(server, lambda _, admin: admin.ensure_projection(name, query(""), engine=2, watch=0, **options))
+    assert outcome == "unchanged"
+
+
+def test_a_projection_of_engine_2_that_emits_nothing_is_created(move):
+    use(move.old, lambda _, admin: admin.create_projection("p", query(""), engine=2, enabled=False))
+    move.mend()
+    assert_has_engine_2(move.new, "p")
 
 
 @pytest.mark.long

@@ -31,6 +31,8 @@ ARGUMENTS = {
     "copy": "{url} {url}",
     "group delete": "s g --yes",
     "group truncate-parked": "s g --yes",
+    "group restart-all": "--yes",
+    "projection restart-all": "",
     "meta set": "s --max-count 1",
     "translate": "{url} {url} 1@s",
     "user update": "jane --name Jane",

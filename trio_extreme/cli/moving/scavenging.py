@@ -4,6 +4,7 @@ Rule 1: from 22.10, a successful scavenge may only have worked up to an old scav
 a new one. The third in a row always counts: the first finishes an interrupted point, and the second takes the last one.
 Rule 2: servers up to 4.1 answer at the end. Later ones answer at the start with an id, and report the end in
 `$scavenges-ID`. That report can be lost, so we also ask the node whether the scavenge still runs.
+Rule 3: if an operator stops our scavenge, or the one that we wait for, no other scavenge follows it.
 """
 
 from __future__ import annotations
@@ -59,6 +60,14 @@ class Scavenged(NamedTuple):
     has_points: bool
 
 
+class ScavengeStopped(CommandFailed):
+    """An operator has stopped a scavenge. With `has_successor`, we started another before we learned that."""
+
+    def __init__(self, id: str, node: str, *, has_successor: bool = False) -> None:
+        super().__init__(f"scavenge {id} on {node} was stopped", _AGAIN)
+        self.has_successor = has_successor
+
+
 class _Before(NamedTuple):
     """The node's log just before a request: `Reports.history` and `Reports.last_point`."""
 
@@ -106,6 +115,9 @@ class _Scavenger:
         self._answer_timeout = patience if version is not None and version >= _ANSWERS_AT_START else inf
         self._is_alone = is_alone
         self._done: list[ScavengeResult] = []
+        # The running scavenge that the node has named. It is our own if the answer to our request was lost.
+        self._awaited: str | None = None
+        self._has_started_extra = False
 
     async def repeat(self) -> Scavenged:
         befores = []
@@ -151,6 +163,8 @@ class _Scavenger:
             with suppress(AccessDenied):
                 history = await self._reports.history()
             before = _Before(history, await self._reports.last_point())
+            if self._awaited and await self._was_stopped(self._awaited):
+                raise ScavengeStopped(self._awaited, node)
             answer = await self._request(history)
             if answer is None:
                 unanswered += 1
@@ -158,6 +172,7 @@ class _Scavenger:
                     msg = f"{node} does not answer the request to scavenge"
                     raise CommandFailed(msg, "the same command with an esdb:// URL, or check the server's log")
             elif answer.status is ScavengeStatus.IN_PROGRESS:
+                self._awaited = answer.scavenge_id
                 if not is_told:
                     self._notice(f"{node}: another scavenge is running; this one starts after it")
                     is_told = True
@@ -166,6 +181,11 @@ class _Scavenger:
                 is_finished = answer.status is ScavengeStatus.FINISHED
                 self._done.append(answer if is_finished else await self._follow(answer.scavenge_id))
                 return before
+
+    async def _was_stopped(self, id: str) -> bool:
+        if report := await self._reports.end_of(id):
+            return report.get("result") == "Stopped"
+        return self._pages is not None and await self._pages.result_of(id) == "Stopped"
 
     async def _ask(self) -> ScavengeResult:
         with trio.move_on_after(self._answer_timeout):
@@ -206,9 +226,10 @@ class _Scavenger:
         result, reason, saved = (report.get(key) for key in ("result", "error", "spaceSaved"))
         if _OVERFLOW in str(reason):
             raise CommandFailed(f"{name} has failed: {str(reason).rstrip('.')}. {_OVERFLOW_CAUSE}", _OVERFLOW_HINT)
+        if result == "Stopped":
+            raise ScavengeStopped(id, self._node, has_successor=self._has_started_extra)
         if result != "Success":
-            how = "was stopped" if result == "Stopped" else f"has failed: {reason or result or 'it gives no reason'}"
-            raise CommandFailed(f"{name} {how}", _AGAIN)
+            raise CommandFailed(f"{name} has failed: {reason or result or 'it gives no reason'}", _AGAIN)
         saved = saved if is_integer(saved, -(2**63), 2**63) else None
         return ScavengeResult(ScavengeStatus.FINISHED, space_saved=saved, scavenge_id=id)
 
@@ -231,6 +252,7 @@ class _Scavenger:
             answer = await self._ask()
             if answer.status is ScavengeStatus.IN_PROGRESS:
                 return answer.scavenge_id or ours
+            self._has_started_extra = True
             self._notice(
                 f"{self._node}: checking whether scavenge {ours} is still running has started another scavenge"
             )
