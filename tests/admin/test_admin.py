@@ -365,6 +365,8 @@ ACTIONS = {
     "update_projection": lambda admin: admin.update_projection("mine", QUERY),
     "ensure_projection": lambda admin: admin.ensure_projection("mine", f"{QUERY} // {uuid4()}", reset=True),
     "delete_projection": lambda admin: admin.delete_projection("mine"),
+    "restart_projections": lambda admin: admin.restart_projections(),
+    "restart_groups": lambda admin: admin.restart_groups(),
     "groups": lambda admin: admin.groups(),
     "group": lambda admin: admin.group("jobs", "work"),
     "replay_parked": lambda admin: admin.replay_parked("jobs", "work", stop_at=1),
