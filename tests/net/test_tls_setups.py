@@ -167,14 +167,15 @@ def test_threads_that_share_a_context_make_their_own_offers():
 
 
 @each_protocol
-async def test_a_final_dot_is_only_for_dns(grpc, autojump_clock):
+@pytest.mark.parametrize("issued_for", ["es.test", "es.test."])
+async def test_a_final_dot_is_optional_in_the_certificate(grpc, issued_for, autojump_clock):
     hosts = set()
 
     async def connect(host, port):
         hosts.add(host)
         return await node.connect(node.host, port)
 
-    async with open_node(port=None, **secure(name="es.test")) as node:
+    async with open_node(port=None, **secure(name=issued_for)) as node:
         settings = settings_for(node, grpc, host="es.test.", tls=client())
         async with open_connection(settings, connect=connect), open_admin(settings, connect=connect) as admin:
             assert await admin.groups() == []
@@ -185,8 +186,9 @@ async def test_a_final_dot_is_only_for_dns(grpc, autojump_clock):
 
 
 @each_protocol
-async def test_discovery_works_with_an_absolute_name_and_truststore(grpc, inject, autojump_clock):
-    context = server(CA.issue_cert("es.test", "in-memory.invalid"))
+@pytest.mark.parametrize("issued_for", ["es.test", "es.test."])
+async def test_discovery_works_with_an_absolute_name_and_truststore(grpc, issued_for, inject, autojump_clock):
+    context = server(CA.issue_cert(issued_for, "in-memory.invalid"))
     settings = Settings(nodes=["es.test.:2113"], grpc=grpc, tls=client(), first_attempts=1)
     inject()
     async with open_cluster(3, port=None, version="23.10", tls=context, http_tls=context) as cluster:

@@ -327,7 +327,9 @@ class Discovery:
             with trio.fail_after(seconds):
                 stream = await connect()
                 if tls:
-                    stream = await start_tls(stream, tls, name, http2=settings.grpc, spelling=spelling_of(settings))
+                    stream = await start_tls(
+                        stream, tls, name, http2=settings.grpc, spelling=spelling_of(settings), connect_again=connect
+                    )
                 try:
                     authority = authority_of(settings, address)
                     return await self._transport.read_gossip(stream, authority, credentials, secure=bool(tls))

@@ -101,11 +101,18 @@ def write_at_once(stream: trio.abc.Stream) -> Callable[[bytes | bytearray], int]
 
 
 async def start_tls(
-    stream: trio.abc.Stream, tls: Tls, name: str, *, http2: bool = False, spelling: Spelling | None = None
+    stream: trio.abc.Stream,
+    tls: Tls,
+    name: str,
+    *,
+    http2: bool = False,
+    spelling: Spelling | None = None,
+    connect_again: Callable[[], Awaitable[trio.abc.Stream]] | None = None,
 ) -> trio.abc.Stream:
     """Start TLS on a stream, with a server whose certificate has this name. On failure the stream is closed.
 
     `http2` asks for HTTP/2 on a port where a server also speaks HTTP/1.1. Errors name options as `spelling` does.
+    If the name has a final dot, `connect_again` allows a second handshake, for a certificate that has the dot too.
 
     Raises `CertificateRefused`, `ConnectionLost` if the handshake fails for another reason, and `InvalidArgument` for
     an invalid name. If the peer later closes without `close_notify`, the stream just ends: frames and HTTP show
@@ -113,10 +120,25 @@ async def start_tls(
     """
     spelling = spelling or Spelling()
     try:
+        # The final dot of an absolute name is only for DNS (RFC 6066, section 3).
+        return await _shake_hands(stream, tls, name.removesuffix("."), spelling, http2=http2)
+    except CertificateRefused as error:
+        if connect_again is None or not name.endswith("."):
+            raise
+        refusal = error
+    try:
+        return await _shake_hands(await connect_again(), tls, name, spelling, http2=http2)
+    except CertificateRefused:
+        raise refusal from refusal.__cause__
+
+
+async def _shake_hands(
+    stream: trio.abc.Stream, tls: Tls, name: str, spelling: Spelling, *, http2: bool
+) -> trio.abc.Stream:
+    try:
         context = default_context() if isinstance(tls, bool) else current_context(tls)
         with offering(context, http2=http2):
-            # The final dot of an absolute name is only for DNS (RFC 6066, section 3).
-            secure = wrap_client(stream, context, name.removesuffix("."), READ_SIZE)
+            secure = wrap_client(stream, context, name, READ_SIZE)
         await secure.do_handshake()
     except BaseException as error:
         with trio.CancelScope(shield=True):
