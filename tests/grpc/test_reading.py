@@ -95,3 +95,14 @@ async def test_a_filter_of_open_brackets_is_refused_at_once(client):
     """Translating the expression must take linear time."""
     expression = {"filter": {"event_type": {"regex": "[" + "a[" * 50_000}, "max": 32}, **IDS}
     assert (await client.ask("Streams/Read", all={"start": {}}, count=1, **expression)).code == "UNKNOWN"
+
+
+@pytest.mark.parametrize(("version", "names_page"), [("23.10", False), ("26.1", True)])
+async def test_a_filter_reports_progress_over_hidden_events(client, names_page):
+    await client.append("$persistentsubscription-$all::g-parked", *[proposed(type="wanted") for _ in range(10)])
+    call = await subscribe(client, all={"start": {}}, **FILTERED)
+    await client.append("$persistentsubscription-$all::g-checkpoint", *[proposed(type="wanted") for _ in range(10)])
+    assert "e" not in await outline(call)
+    stored, *_, live = [answer["checkpoint"] for answer in call.answers if "checkpoint" in answer]
+    assert stored.get("prepare_position") == (None if names_page else stored["commit_position"])
+    assert live["prepare_position"] == live["commit_position"]

@@ -87,12 +87,17 @@ def log_pages(
             kind = "ReadAllResult" if matches is None else "FilteredReadAllResult"
             result = "Error" if start.commit > store.log.end else "InvalidPosition"
             raise _read_failed(store, kind, result, str(error)) from error
-        found = list(filter(matches, page.records))
+        found = [record for record in filter(matches, page.records) if not _is_hidden(store, record)]
         has_more = len(found) > count
         records = found[:count]
         count -= len(records)
         start = page.next
         yield records
+
+
+def _is_hidden(store: Store, record: Record) -> bool:
+    is_of_group = record.stream.startswith("$persistentsubscription-$all::")
+    return is_of_group and store.version.hides_log_groups and record.stream.endswith(("-checkpoint", "-parked"))
 
 
 def _read_failed(store: Store, kind: str, result: str, reason: str) -> CallFailed:
@@ -163,6 +168,7 @@ class LogFollower:
         self._next = min(start, LogPosition(store.log.end, 0))
         self._matches = matches
         self._interval = interval
+        self._reports_page_starts = store.version.reports_page_starts
         # The number of events since the last checkpoint.
         self._examined = 0
         self._reached: tuple[int, int] | None = after or (store.log.last, store.log.last)
@@ -178,11 +184,15 @@ class LogFollower:
                     continue
                 self._reached = position
                 self._examined += 1
-                if matches is None or matches(record):
+                is_sent = (matches is None or matches(record)) and not _is_hidden(self._store, record)
+                if is_sent:
                     page.append(record)
                 if self._examined >= self._interval:
-                    page += self.take_checkpoint()
+                    checkpoint = self.take_checkpoint()
+                    begins_page = self._reports_page_starts and not is_sent and record.commit == record.position
+                    page += [LogPosition(record.commit, 0)] if begins_page else checkpoint
             yield page
+        self._reports_page_starts = False
 
     def take_checkpoint(self) -> list[LogPosition]:
         """Return a checkpoint, unless none were asked for or no event was examined since the last one."""
