@@ -30,12 +30,13 @@ def warnings(caplog):
     return [entry.getMessage() for entry in caplog.records if "was the store reset" in entry.getMessage()]
 
 
-async def send_end(peer, last, *, of_master=None, probes=1):
+async def send_end(peer, last, *, of_master=None):
     """Answer a read with the end of the stream, and then the probe of the master, which is returned.
 
-    After a reconnect it is probed twice, because the first answer may have come during an election.
+    If it confirms the end, it is probed again, because the first answer may have come during an election.
     """
     await peer.send_page(following=last + 1, end=True)
+    probes = 2 if of_master is None else 1
     last = last if of_master is None else of_master
     for _ in range(probes):
         probe = await peer.answer_next(READ_BACK, READ_BACK_COMPLETED, page([last], -1, end=True, last=last))
@@ -99,7 +100,7 @@ async def test_it_is_reported_once_in_each_session(caplog):
     peers = [StreamServer() for _ in range(3)]
     async with open_to_each(*peers) as conn, followed(conn.subscribe("s", after=9)) as consumer:
         for peer in peers:
-            await send_end(peer, 1, probes=1 if peer is peers[0] else 2)
+            await send_end(peer, 1)
             await peer.confirm(1)
             peer.hang_up()
         ahead = AheadOfServer(9, 1)
@@ -124,7 +125,7 @@ async def test_the_end_is_checked_in_a_session_that_begins_with_the_confirmation
         await peer.receive(SUBSCRIBE)
         peer.hang_up()
         await second.confirm(1)
-        await send_end(second, 1, probes=2)
+        await send_end(second, 1)
         assert consumer.seen == [NO_GAP, AheadOfServer(9, 1), CaughtUp()]
 
 
@@ -135,7 +136,7 @@ async def test_a_page_prefetched_in_an_earlier_session_does_not_count_as_the_che
         peer.hang_up()
         await trio.sleep(5)
         await second.confirm(0)
-        await send_end(second, 0, probes=2)
+        await send_end(second, 0)
         await trio.sleep(5)
         assert consumer.seen == [0, 1, 2, NO_GAP, AheadOfServer(2, 0), CaughtUp()]
 
@@ -150,6 +151,7 @@ async def test_a_position_past_the_end_of_the_log_is_reported_and_waited_for(cap
         asked = (await peer.answer_next(READ_LOG, READ_LOG_COMPLETED, log_page([], 300, 300))).message
         assert (asked.commit_position, asked.prepare_position, asked.require_master) == (-1, -1, True)
         assert (asked.max_count, asked.resolve_link_tos) == (1, False)
+        await peer.answer_next(READ_LOG, READ_LOG_COMPLETED, log_page([], 300, 300))
         await peer.confirm_log(250)
         assert consumer.seen == [AheadOfServer(position, Position(300, 300)), CaughtUp()]
         await peer.push(300, 900, 910)

@@ -7,7 +7,7 @@ import trio
 from tests.support.other_servers import switched_on
 from trio_extreme import CaughtUp, Filter, LogEvent, open_connection
 from trio_extreme.embedded import open_node
-from trio_extreme.embedded.grpc import indexes as node_indexes
+from trio_extreme.embedded.grpc import indexes as node_indexes, reading as node_reading
 from trio_extreme.grpc import indexes
 
 GENERATIONS = ["26.0", "26.1"]
@@ -30,6 +30,31 @@ def define_index(monkeypatch):
     """Return a user-defined index with the events of the category "order"."""
     monkeypatch.setattr(node_indexes, "_BY_CATEGORY", "$idx-user-")
     return Filter.by_index("$idx-user-order")
+
+
+class UserIndex:
+    """Gives all nodes a user-defined index with the events of the category "order"."""
+
+    def __init__(self, monkeypatch, name="$idx-user-orders"):
+        self.filter = Filter.by_index(name)
+        #: If False, calls fail, and subscriptions end at the next write.
+        self.is_loaded = True
+        #: The number of further reads that find no entries, because the index is being built.
+        self.empty_reads = 0
+        monkeypatch.setattr(node_reading, "find_index", self._find)
+
+    def _find(self, options):
+        def matches(record):
+            if not self.is_loaded:
+                node_indexes.find_index(options)
+            return is_built and record.stream.startswith("order-")
+
+        names = tuple(name.partition(":")[0] for name in options.filter.stream_identifier.prefix)
+        if not self.is_loaded or names != self.filter.prefixes:
+            return node_indexes.find_index(options)
+        self.empty_reads -= options.HasField("count")
+        is_built = self.empty_reads < 0 or options.HasField("subscription")
+        return matches
 
 
 @asynccontextmanager

@@ -14,6 +14,7 @@ import trio
 from trio_extreme.engine.codec import Codec
 from trio_extreme.engine.gossip import Member
 from trio_extreme.engine.session import Session, SessionContext
+from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import Credentials
 from trio_extreme.net.transport import Address
 
@@ -25,6 +26,10 @@ class Transport(Codec):
     keeps_order = False
     #: True if a subscription can begin in the past (`Subscribe.after`).
     resumes = False
+
+    def lacks_index(self, filter: Filter) -> bool:  # noqa: ARG002 - only gRPC has indexes
+        """Return whether a filter selects an index that has become unavailable. Any thread may call it."""
+        return False
 
     @abstractmethod
     def open_session(

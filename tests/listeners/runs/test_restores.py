@@ -232,7 +232,7 @@ async def test_the_end_of_the_log_over_tcp_is_a_valid_checkpoint_over_grpc(node,
             await conn.append("people", new_events(2))
             await seen.wait_for(2)
             assert problem_of(service) is None
-    assert "ERROR" not in alarms(caplog)
+    assert alarms(caplog) == []
 
 
 @pytest.mark.parametrize(("version", "source"), [("5.0", {}), ("5.0", LOG), *[("26.1", s) for s in ({}, LOG, INDEX)]])
