@@ -49,6 +49,7 @@ def identify(id: str | UUID | None, cause: RecordedEvent | None, purpose: str | 
         raise InvalidArgument(
             f"purpose={purpose!r} needs cause=, and no id=: if you pass id=, only the id is used to detect duplicates"
         )
+    # For a member of a `(str, Enum)` class, this is `Class.MEMBER`. The keys of stored commands depend on that.
     text = str(uuid4() if id is None else id)
     utf8_size("id", text)
     return (text,)

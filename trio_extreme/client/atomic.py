@@ -126,7 +126,7 @@ def plan_atomic_append(appends: Iterable[NewAppend], checks: Mapping[str, int] |
 
 
 def _check_part(stream: str, events: NewEvent | Iterable[NewEvent], expected: int) -> Part:
-    validation.check_stream(stream)
+    stream = validation.check_stream(stream)
     batch = validation.check_events(events)
     if not batch:
         raise InvalidArgument(f"events: stream {stream!r} has none; to check it without writing, put it into `checks`")

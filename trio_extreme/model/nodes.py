@@ -9,7 +9,7 @@ from typing import NamedTuple, TypeAlias, TypeGuard
 from urllib.parse import urlsplit
 
 from trio_extreme.errors import InvalidArgument
-from trio_extreme.model.values import is_integer
+from trio_extreme.model.values import as_str, is_integer
 
 GOSSIP_PORT = 2113
 """The default HTTP port of a node, which also serves gossip."""
@@ -106,7 +106,7 @@ def read_seed(value: object) -> Seed:
     `https://`.
     """
     if isinstance(value, Seed):
-        return value
+        return value._replace(host=as_str(value.host))
     text, port = value, None
     if isinstance(value, Mapping) and "host" in value and value.keys() <= {"host", "port"}:
         text, port = value["host"], value.get("port", GOSSIP_PORT)
@@ -135,7 +135,7 @@ def map_endpoint(endpoint_map: EndpointMap | None, host: str, port: int) -> Endp
     mapped = endpoint_map(host, port) if callable(endpoint_map) else endpoint_map.get((host, port), (host, port))
     if not (isinstance(mapped, tuple) and len(mapped) == 2 and isinstance(mapped[0], str)) or not is_port(mapped[1]):  # noqa: PLR2004 - host and port
         raise InvalidArgument(f"endpoint_map must return (host, port), not {mapped!r}, for ({host!r}, {port})")
-    return mapped
+    return as_str(mapped[0]), mapped[1]
 
 
 def is_host(host: object) -> TypeGuard[str]:

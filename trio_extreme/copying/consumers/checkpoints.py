@@ -11,7 +11,7 @@ from trio_extreme.checkpoints.base import Checkpoints, DatabaseUnavailable
 from trio_extreme.checkpoints.row_names import MOVED
 from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable
 from trio_extreme.checkpoints.sql.store import can_keep_dead_letters, own_session
-from trio_extreme.checkpoints.texts import from_text
+from trio_extreme.checkpoints.texts import explain_member, from_text
 from trio_extreme.client.connection import Connection
 from trio_extreme.copying.consumers.markers import (
     Landmarks,
@@ -28,7 +28,8 @@ from trio_extreme.copying.consumers.repeats import warn_listener
 from trio_extreme.copying.reading.servers import Server, Source
 from trio_extreme.copying.state.pair import Pair, find_pair
 from trio_extreme.errors import CheckpointError, refuse
-from trio_extreme.model.values import ALL, MAX_NUMBER, Position, is_integer
+from trio_extreme.model.metadata import metastream
+from trio_extreme.model.values import ALL, MAX_NUMBER, Position, as_str, is_integer
 
 _AGAIN = "remove the marker {!r} and translate again"
 _NOT_AGAIN = "do not translate this listener again once it has run on the target"
@@ -55,6 +56,7 @@ async def translate_checkpoint(
     - The target's projection has not reached the handled events.
     - An unordered copy has interleaved handled and unhandled events.
     """
+    stream = as_str(stream)
     if stream == ALL and not isinstance(checkpoint, Position):
         refuse("checkpoint", "a Position, because the stream is $all", checkpoint)
     if stream != ALL and not is_integer(checkpoint, BEFORE_STREAM, MAX_NUMBER - 2):
@@ -118,7 +120,27 @@ async def _find_uncopied(pair: Pair) -> set[int]:
 async def translate_text(positions: Positions, text: str, where: str) -> str:
     """Translate a checkpoint as listeners store it, such as `41@$ce-order`. `where` names it in errors."""
     stream, checkpoint = parse_text(text, where)
+    await refuse_enum_member(positions.pair.source, text, where)
     return f"{await _translate(positions, stream, checkpoint, f'{where} ({text})')}@{text.partition('@')[2]}"
+
+
+async def refuse_enum_member(source: Source, text: str, where: str) -> None:
+    """Raise `CheckpointError` for a text such as `41@Streams.LOANS`, unless the source has had such a stream.
+
+    Only its listener knows the real stream, and would continue there from a number that was translated for another.
+    """
+    stream, checkpoint = parse_text(text, where)
+    if (
+        (remedy := explain_member(stream))
+        and checkpoint != BEFORE_STREAM
+        and await source.last_number(stream) is None
+        and not await source.is_hard_deleted(stream)
+        and await source.last_event(metastream(stream)) is None
+    ):
+        raise CheckpointError(
+            f"{where} ({text}) is not translated, because the source has no stream {stream!r}: {remedy}. If that is "
+            f"the real name of a stream whose events are lost, store {BEFORE_STREAM}@{stream}"
+        )
 
 
 def parse_text(text: str, where: str) -> tuple[str, int | Position]:

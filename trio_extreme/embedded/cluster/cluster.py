@@ -36,6 +36,7 @@ from trio_extreme.embedded.requests.acl import User, with_default_users
 from trio_extreme.embedded.storage.log import Log
 from trio_extreme.embedded.versions import find_version
 from trio_extreme.errors import InvalidArgument
+from trio_extreme.model.values import as_str
 
 logger = logging.getLogger("trio_extreme.embedded")
 
@@ -434,6 +435,7 @@ async def open_cluster(
             msg = f"{name}: the nodes cannot use {first} to {last}; ports end at {_HIGHEST_PORT}, and 0 means free ones"
             raise InvalidArgument(msg)
     random = random or Random()  # noqa: S311 - ids and choices, not secrets
+    host = as_str(host)
     users = with_default_users(users or {})
     options = Options(find_version(version), host, port, http_port, users, tokens or {}, tls, http_tls, insecure, now)
     genesis = LogCopy()

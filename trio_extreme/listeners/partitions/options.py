@@ -26,7 +26,7 @@ from trio_extreme.listeners.partitions.layouts import (
 from trio_extreme.listeners.runs.options import ListenerOptions
 from trio_extreme.model.events import LINK_TYPE, TOMBSTONE_TYPE, Event
 from trio_extreme.model.metadata import METADATA_TYPE
-from trio_extreme.model.values import ALL, Position, is_integer
+from trio_extreme.model.values import ALL, Position, as_str, is_integer
 
 CONNECTIONS = 16
 """How many transactions a replica runs at a time, unless `concurrency` is given."""
@@ -117,4 +117,4 @@ def check_key(key: object, version: object) -> str:
     text = "1" if version is None else str(version) if is_integer(version, 0) else version
     if not isinstance(text, str) or not KEY_VERSION.fullmatch(text):
         refuse("key_version", "a whole number, or up to 40 letters, digits, dots, dashes and underscores", version)
-    return text
+    return as_str(text)

@@ -63,7 +63,7 @@ class PartitionRow(TransactionalCheckpoints[Any]):
     def new_progress(self) -> TransactionalProgress:
         source = self.options.source
         waits = Waits(f"partition {self.number} of listener {self.options.name!r}")
-        return _PartitionProgress(self, self.options.name, source.stream, source.filter, waits)
+        return _PartitionProgress(self, self.options.name, source.given_stream, source.filter, waits)
 
     async def load(self, name: str) -> str:
         stored = await self.watch.look()
