@@ -18,6 +18,7 @@ from tests.support.apis import each_api, handle_until
 from tests.support.enums import member
 from tests.support.postgres import dsn, postgres
 from trio_extreme.embedded import User, open_cluster, open_node
+from trio_extreme.listeners.partitions.layouts import hash_of
 from trio_extreme.testing import recorded
 
 __all__ = ["dsn", "postgres"]
@@ -251,3 +252,18 @@ async def test_the_id_of_a_command_keeps_the_form_that_earlier_releases_stored(c
     )
     await loans.decide("loans", lambda _: [Lent(5)], id="Names.MEMBER")
     assert (await loans.decide(member("loans"), lambda _: [Lent(5)], id=member("bonus"))).is_repeat
+
+
+def test_a_key_stays_in_the_partition_of_its_value():
+    assert hash_of(member("loans")) == hash_of("loans")
+
+
+async def test_a_handler_is_not_reported_as_unreachable_on_the_stream_of_its_type(conn, caplog):
+    handlers = te.Handlers()
+
+    @handlers.on(member("Lent"))
+    async def handle(event):
+        pass
+
+    async with te.run_listeners(te.Listener(conn, "$et-Lent", handlers, checkpoints=te.MemoryCheckpoints())):
+        assert "'Lent'" not in caplog.text

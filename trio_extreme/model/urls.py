@@ -13,6 +13,7 @@ from urllib.parse import SplitResult, parse_qsl, unquote, urlsplit
 
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.nodes import Seed, read_nodes, show
+from trio_extreme.model.values import as_str
 
 Parser: TypeAlias = Callable[[str], Any]
 """Converts the text of an option. Raises `ValueError` or `KeyError` if it is invalid."""
@@ -108,7 +109,7 @@ def parse_variables(given: Mapping[str, str], prefix: str, options: Mapping[str,
             )
             raise InvalidArgument(f"environment: {name} is unknown; {hint}")
         # `set NAME=true && …` in cmd.exe leaves a space. In a password or a name, a space may be meant.
-        value = text if key in _EXACT_TEXTS else text.strip()
+        value = as_str(text) if key in _EXACT_TEXTS else text.strip()
         found[key] = convert(f"environment: {name}", value, options[key])
     return found
 

@@ -139,7 +139,8 @@ async def refuse_enum_member(source: Source, text: str, where: str) -> None:
     ):
         raise CheckpointError(
             f"{where} ({text}) is not translated, because the source has no stream {stream!r}: {remedy}. If that is "
-            f"the real name of a stream whose events are lost, store {BEFORE_STREAM}@{stream}"
+            f"the real name of a stream whose events are lost, store {BEFORE_STREAM}@{stream}. Then remove the "
+            f"listener's marker NAME{MOVED}, if it has one, and translate again"
         )
 
 
