@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 
 import pytest
 import trio
+from django.utils.functional import SimpleLazyObject
 
 import trio_extreme as te
 from tests.bridge.using import PATIENCE, in_face, in_thread
@@ -252,6 +253,10 @@ async def test_the_id_of_a_command_keeps_the_form_that_earlier_releases_stored(c
     )
     await loans.decide("loans", lambda _: [Lent(5)], id="Names.MEMBER")
     assert (await loans.decide(member("loans"), lambda _: [Lent(5)], id=member("bonus"))).is_repeat
+
+
+async def test_a_lazy_password_still_logs_in(conn):
+    await conn.head(credentials=te.Credentials("admin", SimpleLazyObject(lambda: "changeit")))
 
 
 def test_a_key_stays_in_the_partition_of_its_value():
