@@ -13,7 +13,7 @@ from trio_extreme.admin.sending import Sender
 from trio_extreme.client.connection import check_opening
 from trio_extreme.model.groups import GroupDetails, GroupSummary
 from trio_extreme.model.settings import Settings
-from trio_extreme.model.values import Credentials
+from trio_extreme.model.values import Credentials, as_str
 from trio_extreme.net.transport import Connect, connect_tcp
 
 _WATCH = 2.0
@@ -96,7 +96,7 @@ class Admin:
         On servers from 5.0, only admins may look up a user by name. Every user can look up their own account by passing
         `$current` as `login`.
         """
-        return await self._sender.send(users.look_up(login), credentials)
+        return await self._sender.send(users.look_up(as_str(login)), credentials)
 
     async def create_user(
         self,
@@ -115,36 +115,38 @@ class Admin:
         If the user already exists with the same password, nothing changes. If the user exists with a different
         password, this raises `UserExists`.
         """
-        await self._sender.send(users.create(login, password, full_name, groups), credentials)
+        await self._sender.send(users.create(as_str(login), as_str(password), as_str(full_name), groups), credentials)
 
     async def update_user(
         self, login: str, *, full_name: str, groups: Iterable[str], credentials: Credentials | None = None
     ) -> None:
         """Replace the full name and the groups of a user. Raises `UserNotFound`."""
-        await self._sender.send(users.update(login, full_name, groups), credentials)
+        await self._sender.send(users.update(as_str(login), as_str(full_name), groups), credentials)
 
     async def enable_user(self, login: str, *, credentials: Credentials | None = None) -> None:
         """Allow a disabled user to log in again. Raises `UserNotFound`."""
-        await self._sender.send(users.enable(login), credentials)
+        await self._sender.send(users.enable(as_str(login)), credentials)
 
     async def disable_user(self, login: str, *, credentials: Credentials | None = None) -> None:
         """Prevent a user from logging in until you call `enable_user`. Raises `UserNotFound`."""
-        await self._sender.send(users.disable(login), credentials)
+        await self._sender.send(users.disable(as_str(login)), credentials)
 
     async def delete_user(self, login: str, *, credentials: Credentials | None = None) -> None:
         """Delete a user. The login name can be reused. Raises `UserNotFound`."""
-        await self._sender.send(users.delete(login), credentials)
+        await self._sender.send(users.delete(as_str(login)), credentials)
 
     async def reset_password(self, login: str, password: str, *, credentials: Credentials | None = None) -> None:
         """Set a user's password as an admin. The current password is not needed. Raises `UserNotFound`."""
-        await self._sender.send(users.reset_password(login, password), credentials)
+        await self._sender.send(users.reset_password(as_str(login), as_str(password)), credentials)
 
     async def change_password(self, login: str, *, current: str, new: str) -> None:
         """Change a user's password, authenticating as that user with the `current` password.
 
         Raises `UserNotFound`. Raises `NotAuthenticated` if `current` is wrong or the user is disabled.
         """
-        await self._sender.send(users.change_password(login, current, new), Credentials(login, current))
+        await self._sender.send(
+            users.change_password(as_str(login), as_str(current), as_str(new)), Credentials(login, current)
+        )
 
     # --- projections
 
@@ -154,7 +156,7 @@ class Admin:
 
     async def projection(self, name: str, *, credentials: Credentials | None = None) -> ProjectionDetails:
         """Return one projection with its status. Raises `ProjectionNotFound`."""
-        return await self._sender.send(projections.look_up(name), credentials)
+        return await self._sender.send(projections.look_up(as_str(name)), credentials)
 
     async def projection_state(self, name: str, *, partition: str = "", credentials: Credentials | None = None) -> Any:
         """Return the state of a projection, or of one of its partitions, as parsed JSON.
@@ -168,14 +170,14 @@ class Admin:
 
         Raises `ProjectionNotFound`. If the query does not compile, raises `ProjectionFaulted` after one second.
         """
-        return await self._sender.send(projections.read("state", name, partition), credentials)
+        return await self._sender.send(projections.read("state", as_str(name), as_str(partition)), credentials)
 
     async def projection_result(self, name: str, *, partition: str = "", credentials: Credentials | None = None) -> Any:
         """Return the result of a projection, which is its state after `transformBy` and `filterBy`.
 
         The arguments, the meaning of None and the errors are the same as for `projection_state`.
         """
-        return await self._sender.send(projections.read("result", name, partition), credentials)
+        return await self._sender.send(projections.read("result", as_str(name), as_str(partition)), credentials)
 
     async def ensure_projection(
         self,
@@ -203,8 +205,10 @@ class Admin:
 
         Raises `ProjectionFaulted` as `create_projection` does, even if the projection was unchanged.
         """
-        deployment = Deployment(self._sender, credentials, name, watch)
-        return await deployment.ensure(query, emit=emit, track=track_emitted_streams, reset=reset, engine=engine)
+        deployment = Deployment(self._sender, credentials, as_str(name), watch)
+        return await deployment.ensure(
+            as_str(query), emit=emit, track=track_emitted_streams, reset=reset, engine=engine
+        )
 
     async def create_projection(
         self,
@@ -235,9 +239,14 @@ class Admin:
         Also raises `ProjectionExists` and `ProjectionsNotRunning`.
         """
         operation = projections.create(
-            name, query, emit=emit, track_emitted_streams=track_emitted_streams, enabled=enabled, engine=engine
+            as_str(name),
+            as_str(query),
+            emit=emit,
+            track_emitted_streams=track_emitted_streams,
+            enabled=enabled,
+            engine=engine,
         )
-        await Deployment(self._sender, credentials, name, watch).change(operation)
+        await Deployment(self._sender, credentials, as_str(name), watch).change(operation)
 
     async def update_projection(
         self,
@@ -255,7 +264,9 @@ class Admin:
 
         Raises `ProjectionNotFound`. Raises `ProjectionFaulted` as `create_projection` does.
         """
-        await Deployment(self._sender, credentials, name, watch).change(projections.update(name, query, emit=emit))
+        await Deployment(self._sender, credentials, as_str(name), watch).change(
+            projections.update(as_str(name), as_str(query), emit=emit)
+        )
 
     async def delete_projection(
         self,
@@ -271,7 +282,7 @@ class Admin:
         Emitted streams are deleted only if the projection was created with `track_emitted_streams`. Servers do not
         delete an aborted projection, so this method first runs such a projection briefly. Raises `ProjectionNotFound`.
         """
-        await Deployment(self._sender, credentials, name).delete(
+        await Deployment(self._sender, credentials, as_str(name)).delete(
             delete_emitted_streams=delete_emitted_streams,
             delete_state_stream=delete_state_stream,
             delete_checkpoint_stream=delete_checkpoint_stream,
@@ -286,20 +297,20 @@ class Admin:
         raises `ProjectionFaulted` as `create_projection` does.
         """
         if watch is None:
-            await self._sender.send(projections.enable(name), credentials)
+            await self._sender.send(projections.enable(as_str(name)), credentials)
         else:
-            await Deployment(self._sender, credentials, name, watch).change(projections.enable(name))
+            await Deployment(self._sender, credentials, as_str(name), watch).change(projections.enable(as_str(name)))
 
     async def disable_projection(self, name: str, *, credentials: Credentials | None = None) -> None:
         """Stop a projection. It keeps its position. Raises `ProjectionNotFound`."""
-        await self._sender.send(projections.disable(name), credentials)
+        await self._sender.send(projections.disable(as_str(name)), credentials)
 
     async def abort_projection(self, name: str, *, credentials: Credentials | None = None) -> None:
         """Stop a projection without writing a checkpoint.
 
         When the projection is enabled again, it resumes from its last checkpoint. Raises `ProjectionNotFound`.
         """
-        await self._sender.send(projections.abort(name), credentials)
+        await self._sender.send(projections.abort(as_str(name)), credentials)
 
     async def reset_projection(self, name: str, *, credentials: Credentials | None = None) -> None:
         """Restart a projection from the beginning, so that it writes its output again.
@@ -311,7 +322,7 @@ class Admin:
         Raises `ProjectionNotFound`. Raises `InvalidArgument` for a projection that uses engine 2, because servers
         cannot reset such a projection.
         """
-        await Deployment(self._sender, credentials, name).reset()
+        await Deployment(self._sender, credentials, as_str(name)).reset()
 
     async def restart_projections(self, *, credentials: Credentials | None = None) -> None:
         """Restart all projections from their checkpoints, and wait until those that were running are running again.
@@ -332,11 +343,11 @@ class Admin:
 
         For groups that subscribe to all events, the stream is "$all".
         """
-        return await self._sender.send(groups.list_all(stream), credentials)
+        return await self._sender.send(groups.list_all(as_str(stream)), credentials)
 
     async def group(self, stream: str, group: str, *, credentials: Credentials | None = None) -> GroupDetails:
         """Return a persistent subscription (group) with its settings and consumers. Raises `GroupNotFound`."""
-        return await self._sender.send(groups.look_up(stream, group), credentials)
+        return await self._sender.send(groups.look_up(as_str(stream), as_str(group)), credentials)
 
     async def restart_groups(self, *, credentials: Credentials | None = None) -> None:
         """Restart all groups. A group with the default start (`END`) and no checkpoint loses its waiting events.
@@ -368,7 +379,7 @@ class Admin:
         Raises `GroupNotFound`. Raises `Unsupported` if you pass `stop_at` to a server before 20.10, because such a
         server would replay all parked events.
         """
-        await self._sender.send(groups.replay_parked(stream, group, stop_at), credentials)
+        await self._sender.send(groups.replay_parked(as_str(stream), as_str(group), stop_at), credentials)
 
     async def truncate_parked(
         self, stream: str, group: str, *, stop_at: int | None = None, credentials: Credentials | None = None
@@ -381,4 +392,4 @@ class Admin:
 
         Raises `GroupNotFound`. Raises `Unsupported` for a server before 26.1.1, and unless the settings use gRPC.
         """
-        await self._sender.send(groups.truncate_parked(stream, group, stop_at), credentials)
+        await self._sender.send(groups.truncate_parked(as_str(stream), as_str(group), stop_at), credentials)
