@@ -53,13 +53,17 @@ def rewrite_without(backup, *keys):
 # --- checkpoints
 
 
-def test_a_checkpoint_that_names_an_enum_member_is_not_moved_to_the_start(admin, backup, url):
+def test_a_checkpoint_that_names_an_enum_member_is_moved_to_the_start_only_on_request(admin, backup, url):
     store = backup.with_name("checkpoints.json")
     store.write_text(json.dumps({"one": "1@Streams.ORDER"}))
     assert admin("import --restore --url", url, backup).code == 0
-    command = ("translate", backup, url, "--file", store, "one", "--partial")
+    command = ("translate", backup, url, "--file", store, "one")
     admin(*command).assert_fails(1, "replace Streams.ORDER with", "marker")
     assert json.loads(store.read_text("utf-8"))["one"] == "1@Streams.ORDER"
+    moved = admin(*command, "--partial")
+    assert moved.code == 0
+    assert "store 1@Streams.ORDER again" in moved.err
+    assert json.loads(store.read_text("utf-8"))["one"] == "-1@Streams.ORDER"
     store.write_text(json.dumps({"one": "1@order-1"}))
     assert admin(*command).json()["checkpoint"] == "1@order-1"
 
