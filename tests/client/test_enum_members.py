@@ -4,10 +4,12 @@ Each scenario passes its strings through `s`, which is `str` in one run and `mem
 """
 
 import inspect
+import json
 from concurrent.futures import Future
 from contextlib import contextmanager
 from dataclasses import dataclass, fields, replace
 from datetime import UTC, datetime
+from functools import partial
 
 import pytest
 import trio
@@ -15,11 +17,16 @@ from django.utils.functional import SimpleLazyObject
 
 import trio_extreme as te
 from tests.bridge.using import PATIENCE, in_face, in_thread
+from tests.checkpoints.drivers import DRIVERS, replicas
 from tests.support.apis import each_api, handle_until
 from tests.support.enums import member
-from tests.support.postgres import dsn, postgres
+from tests.support.postgres import dsn, postgres, query
+from tests.telemetry.conftest import Recorder
+from trio_extreme import blocking
+from trio_extreme.checkpoints.django import DjangoCheckpoints
 from trio_extreme.embedded import User, open_cluster, open_node
 from trio_extreme.listeners.partitions.layouts import hash_of
+from trio_extreme.telemetry import instrument
 from trio_extreme.testing import recorded
 
 __all__ = ["dsn", "postgres"]
@@ -168,6 +175,91 @@ async def test_calls_have_the_same_results(face, version, scenario):
             texts = {each.name: s(getattr(settings, each.name)) for each in fields(settings) if each.type == "str"}
             outcomes.append(await scenario(face, replace(settings, **texts), s))
     assert outcomes[0] == outcomes[1]
+
+
+async def use_spans(node, conn, s):
+    spans = Recorder()
+    traced = instrument(conn, tracer_provider=spans.provider)
+    await traced.append(s("loans"), te.NewEvent.json(s("Lent"), {}))
+    await traced.create_persistent(s("loans"), s("mail"), te.PersistentSettings(start_from=te.START))
+    for opening in (
+        traced.read_stream(s("loans")),
+        traced.subscribe(s("loans")),
+        traced.subscribe_persistent(s("loans"), s("mail")),
+    ):
+        async with opening as events:
+            await anext(events)
+    return [
+        (span.name, [f"{value}" for key, value in span.attributes.items() if not key.endswith("id")])
+        for span in spans.take()
+    ]
+
+
+async def use_snapshots_and_several_streams(node, conn, s):
+    snapshots = te.Snapshots(s("total"), int, version=1, every=1)
+    aggregates = partial(
+        te.Aggregates, conn, te.EventTypes(Lent), initial=lambda: 0, evolve=lambda total, event: total + event.amount
+    )
+    loans = aggregates()
+    cause = recorded("Asked", {})
+    for purpose in (s("first"), "first", s("second")):
+        await loans.decide_with(
+            s("a"), [(loans, s("b"))], lambda *_: ([Lent(1)], [Lent(2)]), cause=cause, purpose=purpose
+        )
+    await aggregates(snapshots=snapshots).decide(s("a"), lambda _: [Lent(1)])
+    stored = [json.loads(event.metadata)["name"] async for event in conn.read_stream("trio_extreme_snapshot-a")]
+    return stored, await loans.load("a"), await loans.load("b")
+
+
+async def use_nak(node, conn, s):
+    await conn.append("loans", te.NewEvent.of(Lent(1), type=s("Borrowed")))
+    await conn.create_persistent("loans", "mail", te.PersistentSettings(start_from=te.START))
+    async with conn.subscribe_persistent(s("loans"), s("mail"), auto_ack=False) as events:
+        await events.nak(await anext(events), action=te.NakAction.PARK, message=s("too late"))
+        await trio.sleep(5)
+    parked = await conn.read_event("$persistentsubscription-loans::mail-parked", 0, resolve_links=True)
+    return parked.type, json.loads(parked.link.metadata)["reason"]
+
+
+async def use_indexes_and_faults(node, conn, s):
+    await conn.append("loan-1", te.NewEvent("Lent"))
+    async with conn.subscribe_all(filter=te.Filter.by_index(s("$idx-ce-loan"))) as events:
+        first = await anext(events)
+        node.faults.reset_call(s("Streams/Read"))
+        await node.faults.play(1, seconds=5, names=[s("reset_call")])
+        await conn.append("loan-2", te.NewEvent("Lent"))
+        return first.stream, (await anext(events)).stream
+
+
+@pytest.mark.parametrize("scenario", [use_spans, use_snapshots_and_several_streams, use_nak, use_indexes_and_faults])
+async def test_further_features_have_the_same_results(scenario, autojump_clock):
+    outcomes = []
+    for s in (str, member):
+        async with (
+            open_node(port=None, version="26.1") as node,
+            te.open_connection(node.settings, connect=node.connect) as conn,
+        ):
+            outcomes.append(await scenario(node, conn, s))
+    assert outcomes[0] == outcomes[1]
+
+
+@pytest.mark.postgres
+@pytest.mark.parametrize("name", ["django", "psycopg", "asyncpg"])
+def test_the_store_of_a_framework_has_the_same_checkpoint(name, dsn):
+    driver = DRIVERS[name]
+    query(dsn, "CREATE TABLE seen (number integer)")
+    if name == "django":
+        store = DjangoCheckpoints(member(driver.alias(dsn)), schema=member("library"))
+    else:
+        store = driver.store(dsn, schema=member("library"))
+    with (
+        node_in_thread("5.0") as settings,
+        blocking.open_connection(settings) as conn,
+        replicas(driver, settings, dsn) as start,
+    ):
+        conn.append("people", te.NewEvent("Born"))
+        start(store=store, name=member("report")).until_at(0)
+    assert query(dsn, "SELECT * FROM library.trio_extreme_checkpoints") == [("report", "0@people")]
 
 
 VALUES = {

@@ -15,7 +15,7 @@ from trio_extreme.errors import ProtocolError
 from trio_extreme.model.events import Event
 from trio_extreme.model.notices import Connected
 from trio_extreme.model.settings import Settings
-from trio_extreme.model.values import Credentials
+from trio_extreme.model.values import Credentials, as_str
 from trio_extreme.telemetry.propagation import context_of
 
 APPEND, READ, SUBSCRIBE = "streams.append", "streams.read", "streams.subscribe"
@@ -68,7 +68,7 @@ class Spans:
         if user:
             attributes["db.user"] = user
         if stream is not None:
-            attributes["db.kurrentdb.stream"] = stream
+            attributes["db.kurrentdb.stream"] = as_str(stream)
         return attributes
 
     def _address(self) -> tuple[str, int]:

@@ -13,9 +13,10 @@ import psycopg
 import pytest
 
 from tests.bridge.using import PATIENCE, wait_until
-from tests.checkpoints.drivers import DRIVERS, each_driver, inserting
+from tests.checkpoints.drivers import DRIVERS, each_driver, inserting, replicas
 from tests.checkpoints.shop import LIVE, OTHERS, WAITING, settings, shop, start
 from tests.support.postgres import query
+from tests.support.postgres_relay import relaying
 from trio_extreme import PostgresCheckpoints
 
 __all__ = ["settings", "shop", "start"]
@@ -155,6 +156,22 @@ def test_idle_replicas_open_no_further_connection(driver, start, dsn):
     time.sleep(2 * TIMEOUT)
     assert logins == []
     assert [milliseconds for _, milliseconds in query(dsn, MARKS, [OF_STORE])] == [2000 * TIMEOUT] * 2
+
+
+@pytest.mark.parametrize("is_of_pool", [False, True])
+def test_a_connection_whose_first_statement_is_lost_is_replaced(shop, settings, dsn, is_of_pool):
+    first_statement = b"SELECT pg_backend_pid() /*"
+    with relaying(dsn) as relay, replicas(OWN, settings, f"{relay.dsn}?sslmode=disable") as start:
+        relay.swallowed = None if is_of_pool else first_statement
+        replica = start(timeout=TIMEOUT, partitions=2, concurrency=1)
+        replica.until_in(LIVE)
+        if is_of_pool:
+            wait_until(lambda: len(sessions(dsn)) == 1)
+            relay.swallowed = first_statement
+        shop.append(3)
+        replica.until(lambda: shop.rows() == [0, 1, 2])
+        assert relay.swallowed is None
+        wait_until(lambda: len(sessions(dsn)) == 1)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux can drop the packets of one socket")
