@@ -89,6 +89,8 @@ class NodePages:
             web.add("GET", "/admin/scavenge/last", self.last_scavenge, roles=for_operators, reads_log=False)
         if self._version.stops_scavenges:
             web.add("DELETE", "/admin/scavenge/{id}", self.stop_scavenge, roles=for_operators, reads_log=False)
+            # Otherwise the two pages above would answer 405 in the versions that lack them.
+            web.add("GET", "/admin/scavenge/{id}", lambda _: web.empty(404), reads_log=False)
         if web.rules.has_health_check:
             is_new = web.rules.has_new_health_check
             for method in ("GET", "HEAD"):
