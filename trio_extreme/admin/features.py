@@ -5,7 +5,7 @@ A check that gets no answer fails: it never assumes that the server is new enoug
 
 from __future__ import annotations
 
-from trio_extreme.admin import answers
+from trio_extreme.admin.answers import read_version
 from trio_extreme.admin.grpc import Grpc, NotOverGrpc
 from trio_extreme.admin.http import Web
 from trio_extreme.admin.operation import Operation
@@ -22,7 +22,7 @@ def require(feature: Feature, action: str) -> Operation[None]:
     async def over_http(web: Web) -> None:
         info = await web.submit(request)
         await web.read(request, info)
-        version = answers.read_version(info.status, info.body)
+        version = read_version(info.status, info.body)
         if version is None or version < since:
             raise feature.missing()
 
