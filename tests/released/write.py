@@ -11,7 +11,7 @@ import os
 import sqlite3
 import subprocess
 import sys
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, nullcontext
 from dataclasses import dataclass
 from decimal import Decimal
 from functools import partial
@@ -19,6 +19,7 @@ from operator import attrgetter
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Annotated, Literal
+from unittest.mock import patch
 from uuid import NAMESPACE_URL, uuid5
 
 import pytest
@@ -105,11 +106,14 @@ async def append(conn, events):
 
 async def log_of(conn):
     """Return a line for each event of the log, with all that it has."""
-    return [
-        f"{event.position} {event.number}@{event.stream} {event.type} {event.id} {event.created} {event.is_json} "
-        f"{event.data!r} {event.metadata!r}"
-        async for event in conn.read_all()
-    ]
+    # Like a server, the node hides the checkpoints of groups on `$all`. They are stored, so they are compared too.
+    pages = sys.modules.get("trio_extreme.embedded.grpc.pages")
+    with patch.object(pages, "_is_hidden", return_value=False) if hasattr(pages, "_is_hidden") else nullcontext():
+        return [
+            f"{event.position} {event.number}@{event.stream} {event.type} {event.id} {event.created} {event.is_json} "
+            f"{event.data!r} {event.metadata!r}"
+            async for event in conn.read_all()
+        ]
 
 
 @asynccontextmanager
