@@ -55,6 +55,7 @@ from trio_extreme.testing import serve_event_store
 def wait_until(condition, seconds):
     deadline = time.monotonic() + seconds
     while not (result := condition()) and time.monotonic() < deadline:
+        # The conditions depend on other processes, which announce nothing.
         time.sleep(0.2)
     return result
 
@@ -119,7 +120,7 @@ def play_and_report(servers, scenario, database, pipe):
     try:
         with ExitStack() as stack:
             result = play(servers, scenario, database, stack)
-    except Exception as error:  # noqa: BLE001 - it is the verdict
+    except Exception as error:  # noqa: BLE001 - one broken scenario must not end the sweep
         result = "broken", repr(error)
     pipe.send(result)
 

@@ -131,6 +131,7 @@ def test_a_handler_that_pauses_in_a_copy_keeps_its_session(driver, shop, start, 
 def test_a_slow_rebuild_does_not_end_an_idle_neighbour(driver, shop, start):
     def clear(db):
         db.execute("DELETE FROM seen")
+        # The rebuild has to outlast the timeout and the checks before and after it.
         time.sleep(2.5 * TIMEOUT)
 
     shop.append(3)
@@ -153,6 +154,7 @@ def test_idle_replicas_open_no_further_connection(driver, start, dsn):
     for state in (LIVE, WAITING):
         start(store=driver.store(address, timeout=2 * TIMEOUT), standby=True).until_in(state)
     logins.clear()
+    # A login that never happens has no event to wait for. This time covers four heartbeats.
     time.sleep(2 * TIMEOUT)
     assert logins == []
     assert [milliseconds for _, milliseconds in query(dsn, MARKS, [OF_STORE])] == [2000 * TIMEOUT] * 2
