@@ -1,0 +1,1 @@
+from tests.support.postgres import dsn, pgbouncer, postgres  # noqa: F401 - fixtures
