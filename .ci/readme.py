@@ -11,10 +11,11 @@ ROOT = Path(__file__).resolve().parents[1]
 def find_command(name: str, platform: str) -> str:
     """Return the line in the fenced block after the command's comment."""
     comment = f"<!-- the {name} command{' on Windows' if platform == 'win32' else ''} -->"
-    readme = (ROOT / "README.md").read_text("utf-8")
-    found = re.search(rf"^{re.escape(comment)}\n```\w+\n(.+)\n```$", readme, re.MULTILINE)
+    page = "docs/installation.md" if platform == "win32" else "README.md"
+    text = (ROOT / page).read_text("utf-8")
+    found = re.search(rf"^{re.escape(comment)}\n```\w+\n(.+)\n```$", text, re.MULTILINE)
     if found is None:
-        sys.exit(f"README.md needs a fenced block with one line after {comment}")
+        sys.exit(f"{page} needs a fenced block with one line after {comment}")
     return found[1]
 
 
