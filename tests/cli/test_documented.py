@@ -1,12 +1,14 @@
-"""The shell examples of README.md and docs/operations/command-line.md, run in their order."""
+"""The shell examples of the manual, run in their order."""
 
 import re
 import shlex
 from pathlib import Path
 
 import pytest
+import trio
 
 from tests.cli.shell import InThread
+from trio_extreme import START, NakAction, NewEvent, PersistentSettings
 
 ROOT = Path(__file__).parents[2]
 BLOCK = re.compile(r"^```sh\n(.*?)^```$", re.DOTALL | re.MULTILINE)
@@ -23,11 +25,10 @@ def commands_of(page):
             yield words
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/operations/command-line.md"])
-def test_the_commands_of_a_page_work(admin, server, page, tmp_path, monkeypatch):
+def test_the_commands_of_the_page_work(admin, server, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     admin("append orders OrderPlaced")
-    found = list(commands_of(page))
+    found = list(commands_of("docs/operations/command-line.md"))
     assert found
     for words in found:
         before, (_, *arguments) = words[: words.index("trio-extreme")], words[words.index("trio-extreme") :]
@@ -46,3 +47,43 @@ def test_the_commands_of_a_page_work(admin, server, page, tmp_path, monkeypatch)
         assert result.code == (130 if arguments[0] == "watch" else 0), (words, result.err)
         if ">" in words:
             Path(file).write_text(result.out, "utf-8")
+
+
+def test_the_parked_events_of_a_group_are_listed_and_replayed(admin, server):
+    listing, replay = (words[1:] for words in commands_of("docs/guides/persistent-subscriptions.md"))
+
+    async def park(conn):
+        await conn.append("photos", NewEvent("PhotoUploaded"))
+        await conn.ensure_persistent("photos", "thumbnails", PersistentSettings(start_from=START))
+        async with conn.subscribe_persistent("photos", "thumbnails") as events:
+            await events.nak(await anext(events), action=NakAction.PARK, message="too large")
+        await first_of(conn.subscribe("$persistentsubscription-photos::thumbnails-parked"))
+
+    server.call(park)
+    assert "too large" in admin(*listing).json()["reason"]
+    assert admin(*replay).code == 0
+    assert server.call(lambda conn: first_of(conn.subscribe_persistent("photos", "thumbnails"))).type == "PhotoUploaded"
+
+
+@pytest.mark.parametrize("server_options", [{"projections": True}])
+def test_a_category_is_enabled_and_read(admin, server):
+    enable, read = (words[1:] for words in commands_of("docs/guides/subscriptions.md"))
+    assert admin("projection", "disable", "$by_category").code == 0
+    for stream in ("order-1", "orders-1", "order-2-a"):
+        server.append(stream, NewEvent("OrderPlaced"))
+    assert admin(*enable).code == 0
+    server.call(lambda conn: first_of(conn.subscribe("$ce-order", start=1)))
+    assert [line["stream"] for line in admin(*read).json_lines()] == ["order-1", "order-2-a"]
+
+
+def test_the_id_of_a_malformed_event_is_shown(admin, server):
+    (line,) = re.findall(r"`trio-extreme (read .+?)`", (ROOT / "docs/guides/commands.md").read_text("utf-8"))
+    malformed = NewEvent("Deposited", b"fifty")
+    server.append("account-ana", NewEvent("Opened"), malformed, NewEvent("Closed"))
+    assert admin(line).json()["id"] == str(malformed.id)
+
+
+async def first_of(subscription):
+    with trio.fail_after(60):
+        async with subscription as events:
+            return await anext(events)
