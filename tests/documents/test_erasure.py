@@ -261,3 +261,57 @@ async def test_only_with_the_default_key_does_the_deletion_wait_for_a_slow_handl
             await has_forgotten.wait()
             await listener.reached(await (conn.head() if source.stream == ALL else conn.last_number(source.stream)))
     assert query(dsn, "SELECT * FROM profiles") == left
+
+
+@asynccontextmanager
+async def open_erasure_after_a_dead_letter(source, database, failing_stream):
+    """Erase `profile-1` while an event that renames it is a dead letter. Yield the listener and the handler's fix."""
+    handlers = handlers_of(source.code, database.mark)
+    is_fixed = trio.Event()
+
+    @handlers.on("Renamed")
+    async def rename(event, db):
+        if not is_fixed.is_set():
+            raise RuntimeError("a bad deploy")
+        db.defer("REPLACE INTO profiles VALUES ('profile-1', ?)", [event.json()])
+
+    async def catch_up():
+        await node.wait_for_projections()
+        await listener.reached(await (conn.head() if source.stream == ALL else conn.last_number(source.stream)))
+
+    async with (
+        open_node(port=None, version=database.version, projections=True) as node,
+        open_connection(node.settings, connect=node.connect) as conn,
+    ):
+        options = {"filter": source.filter, "checkpoints": database.store, "on_error": DeadLetter()}
+        listener = Listener(conn, source.stream, handlers, **options)
+        async with running(listener):
+            await conn.append("profile-1", NewEvent.json("Named", "Ana"))
+            await conn.append(failing_stream, NewEvent.json("Renamed", "Anna"))
+            await catch_up()
+            await conn.delete_stream("profile-1", expected=ANY, hard=True)
+            await catch_up()
+            yield listener, is_fixed.set
+
+
+@pytest.mark.parametrize("database", [("sqlite", None, "23.10"), ("sqlite", None, "26.1")], indirect=True)
+@pytest.mark.parametrize("source", [WORKING["by-stream"], WORKING["category"]], ids=["by-stream", "category"])
+@pytest.mark.parametrize(
+    ("failing_stream", "discarded", "before", "after"),
+    [
+        pytest.param("profile-2", 0, [], [("Anna",)], id="another-stream-restores-the-name"),
+        pytest.param("profile-1", 0, [("Ana",)], [], id="the-deletion-waits-for-the-fix"),
+        pytest.param("profile-1", 1, [("Ana",)], [], id="the-failed-event-is-discarded"),
+        pytest.param("profile-1", 2, [("Ana",)], [("Ana",)], id="the-deletion-is-discarded"),
+    ],
+)
+async def test_an_erasure_after_a_dead_letter(database, source, *, failing_stream, discarded, before, after):
+    async with open_erasure_after_a_dead_letter(source, database, failing_stream) as (listener, fix):
+        assert database.query("SELECT name FROM profiles") == before
+        if discarded:
+            await listener.discard_dead_letters((await listener.dead_letters())[:discarded])
+        else:
+            fix()
+        await trio.sleep(30)
+        assert all(entry.is_gone for entry in await listener.dead_letters())
+        assert database.query("SELECT name FROM profiles") == after

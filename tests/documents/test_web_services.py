@@ -19,6 +19,8 @@ __all__ = ["dsn", "postgres", "silent_host"]
 PAGE = find_page("web-services")
 # In the order of the programs on the page.
 COMMANDS = {"asyncio": ["uvicorn", "web:app", "--fd", "{fd}"], "trio": ["web", "fd://{fd}"]}
+NO_DEAD_LETTERS = ("on_error=DeadLetter(), ", "")
+NO_VALIDATION = ("Query(pattern=", "Query(description=")
 
 
 def programs_of(page):
@@ -37,12 +39,15 @@ def test_each_web_service_has_a_command():
 
 @pytest.fixture
 def start(request, tmp_path, dsn, event_store_server):
-    """A function that starts a replica, and returns it with a client."""
-    (tmp_path / "sales.py").write_text(with_postgres(ROOT / "docs/guides/read-models.md")[0])
-    (tmp_path / "web.py").write_text(program_for(request.param))
+    """A function that starts a replica with some changes to its code, and returns it with a client."""
+
+    def start_replica(*changes):
+        save_service(tmp_path, *changes, library=request.param)
+        return stack.enter_context(serving(tmp_path, variables, *COMMANDS[request.param]))
+
     variables = {"TRIO_EXTREME_URL": url_of(event_store_server), "DATABASE_URL": dsn}
     with ExitStack() as stack:
-        yield lambda: stack.enter_context(serving(tmp_path, variables, *COMMANDS[request.param]))
+        yield start_replica
 
 
 def order(client, id):
@@ -69,8 +74,20 @@ def test_two_replicas_count_each_order_once(start, event_store_server):
 
 @pytest.mark.postgres
 @pytest.mark.parametrize("start", COMMANDS, indirect=True)
-def test_an_error_of_the_listener_ends_the_process(start, event_store_server):
+def test_neither_bad_input_nor_a_bad_event_stops_the_service(start, event_store_server, dsn):
     replica, client = start()
+    assert client.post("/orders/ana", params={"item": "\0", "id": "1"}).status_code == 422
+    with blocking.open_connection(url_of(event_store_server)) as conn:
+        conn.append("orders-ben", NewEvent("Unheard"))
+    assert order(client, "2").json() == 1
+    replica.until(lambda: client.get("/sales").json() == [["tea", 1]])
+    assert query(dsn, "SELECT count(*) FROM trio_extreme_dead_letters") == [(1,)]
+
+
+@pytest.mark.postgres
+@pytest.mark.parametrize("start", COMMANDS, indirect=True)
+def test_an_error_of_the_listener_ends_the_process(start, event_store_server):
+    replica, client = start(NO_DEAD_LETTERS)
     assert order(client, "1").json() == 1
     with blocking.open_connection(url_of(event_store_server)) as conn:
         conn.append("orders-ben", NewEvent("Unheard"))
@@ -81,7 +98,7 @@ def test_an_error_of_the_listener_ends_the_process(start, event_store_server):
 @pytest.mark.postgres
 @pytest.mark.parametrize("start", ["asyncio"], indirect=True)
 def test_a_command_that_ends_the_listener_is_still_answered(start):
-    replica, client = start()
+    replica, client = start(NO_DEAD_LETTERS, NO_VALIDATION)
     assert order(client, "1").json() == 1
     assert client.post("/orders/ana", params={"item": "\0", "id": "2"}).json() == 2
     assert replica.process.wait(TIMEOUT) != 0
@@ -100,11 +117,11 @@ def run_the_manuals_tests(name, folder, variables, *options, code=0, outcome="2 
     assert outcome in tests.log
 
 
-def save_service(folder, *changes):
-    """Save the service for asyncio with its `conftest.py`. Each change is a text and its replacement."""
+def save_service(folder, *changes, library="asyncio"):
+    """Save the service with its `conftest.py`. Each change is a text and its replacement."""
     sources = {
         "sales.py": with_postgres(ROOT / "docs/guides/read-models.md")[0],
-        "web.py": program_for("asyncio"),
+        "web.py": program_for(library),
     }
     for old, new in changes:
         assert any(old in source for source in sources.values())
@@ -164,7 +181,7 @@ def test_the_service_starts_after_a_failover_while_the_first_host_is_silent(
     # With this `timeout`, only the manual's `connect_timeout` leaves the first host before `start_timeout`.
     save_service(
         tmp_path,
-        ("setup=SETUP)\noptions", "setup=SETUP, timeout=60)\noptions"),
+        ("setup=SETUP)\n    options", "setup=SETUP, timeout=60)\n    options"),
     )
     with serving(tmp_path, variables, *COMMANDS["asyncio"]) as (replica, client):
         replica.until(lambda: "Application startup complete" in replica.log)
