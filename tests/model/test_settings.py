@@ -33,6 +33,7 @@ DEFAULTS = {
     "live_buffer_events": 10_000,
     "live_buffer_bytes": 32 * 1024 * 1024,
     "page_size": 500,
+    "first_page_size": 8,
 }
 SECONDS = [name for name, value in DEFAULTS.items() if isinstance(value, float)]
 PORTS = ["port", "http_port"]
@@ -94,7 +95,13 @@ def test_ports_may_be_text():
 
 
 @pytest.mark.parametrize(
-    ("name", "value"), [("page_size", 4097), ("max_frame_size", 64 * 1024 * 1024 + 1), ("max_frame_size", 1023)]
+    ("name", "value"),
+    [
+        ("page_size", 4097),
+        ("first_page_size", 4097),
+        ("max_frame_size", 64 * 1024 * 1024 + 1),
+        ("max_frame_size", 1023),
+    ],
 )
 def test_limits_are_named(name, value):
     assert_refused(f"{name} must be a whole number from .* to .*, not {value}", **{name: value})
