@@ -14,6 +14,7 @@ from photonpump.messages import NewEvent
 STREAM, STORED_STREAM, SHORT_STREAM, BUSY_STREAM = "bench", "bench-stored", "bench-short", "bench-busy"
 GROUP = "workers"
 PAGE, BATCH, WINDOW, SHORT, BUSY_ROUNDS, IN_FLIGHT = 500, 500, 100, 512, 10, 500
+SHORT_READS = 20
 
 
 async def take(events, count):
@@ -42,6 +43,11 @@ async def take_all(events, count):
 
 async def pages(client, count):
     await take(client.iter(STREAM, from_event=0, batch_size=PAGE), count)
+
+
+async def short_stream(client, count):
+    for _ in range(SHORT_READS):
+        assert sum([len(event.data) async for event in client.iter(f"short-{count}")]) == count * SIZE
 
 
 async def catch_up(client, count):
