@@ -34,6 +34,14 @@ class PausingDownload(trio.abc.ReceiveStream):
         await self._stream.aclose()
 
 
+def open_with_pauses(node, first):
+    async def connect(host, port):
+        stream = await node.connect(host, port)
+        return trio.StapledStream(stream, PausingDownload(stream))
+
+    return open_connection(node.settings.replace(first_page_size=first), connect=connect)
+
+
 async def page_lengths(conn, **options):
     return [len(page) async for page in conn.read_stream("s", **options).pages()]
 
@@ -77,17 +85,20 @@ def test_an_empty_page_does_not_enlarge_a_small_first_page():
 async def test_large_events_cost_one_reconnect_unless_the_first_page_is_small(
     node, conn, caplog, *, readers, size, first, page_size, reconnects
 ):
-    async def connect(host, port):
-        stream = await node.connect(host, port)
-        return trio.StapledStream(stream, PausingDownload(stream))
-
     async def read_whole():
         assert [event.number async for event in linked.read_stream("s", page_size=page_size)] == list(range(40))
 
     await fill(conn, "s", 40, size)
-    async with open_connection(node.settings.replace(first_page_size=first), connect=connect) as linked:
+    async with open_with_pauses(node, first) as linked:
         await round_trips(readers, read_whole)
     assert ["first_page_size=128" in message for message in losses(caplog)] == [True] * reconnects
+
+
+async def test_many_first_pages_of_one_mib_keep_the_connection(node, conn, caplog):
+    await fill(conn, "s", 128, 8192)
+    async with open_with_pauses(node, 128) as linked:
+        await round_trips(50, lambda: read(linked, "s"))
+    assert not losses(caplog)
 
 
 async def test_a_first_page_above_the_frame_limit_is_requested_again(node, conn, caplog):
