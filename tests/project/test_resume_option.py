@@ -27,18 +27,20 @@ def test_it(case):
 @pytest.mark.slow
 @pytest.mark.parametrize("workers", ["0", "1"])
 def test_only_a_passed_test_in_an_unchanged_file_is_left_out(tmp_path, workers):
-    def run(source):
+    def run(source, *selection, code=pytest.ExitCode.TESTS_FAILED):
         (tmp_path / "test_it.py").write_text(source, "utf-8")
-        options = ["-p", "xdist", "-p", "tests.support.resume_option", "--resume=passed", "-n", workers]
+        options = ["-p", "xdist", "-p", "tests.support.resume_option", "--resume=passed", "-n", workers, *selection]
         environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[2]), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
         done = subprocess.run([sys.executable, "-m", "pytest", *options], cwd=tmp_path, env=environment, check=False)
-        assert done.returncode == pytest.ExitCode.TESTS_FAILED
+        assert done.returncode == code
         traces = list(tmp_path.glob("*.ran"))
         for trace in traces:
             trace.unlink()
         return {trace.stem for trace in traces}
 
     others = {"setup", "call", "teardown", "skips"}
+    assert run("", code=pytest.ExitCode.NO_TESTS_COLLECTED) == set()
     assert run(TESTS) == others | {"passes"}
+    assert run(TESTS, "-k", "passes", code=pytest.ExitCode.OK) == set()
     assert run(TESTS) == others
     assert run(TESTS + "# changed\n") == others | {"passes"}

@@ -58,5 +58,9 @@ class PassedTests:
             with self.path.open("a", encoding="utf-8") as file:
                 print(self.line_for(report.nodeid), file=file)
 
+    def pytest_sessionfinish(self, session):
+        if self.listed and session.exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
+            session.exitstatus = pytest.ExitCode.OK
+
     def pytest_terminal_summary(self, terminalreporter):
         terminalreporter.line(f"{len(self.listed)} tests had passed before, according to {self.path}")
