@@ -22,6 +22,7 @@ if sys.argv[-1].startswith("--resume="):
         passed.write("a test\\n")
 sys.exit(name == os.environ["FAILING"])
 """
+CHECKS = ["types", "docs", "browser", "tests-3.12", "long-1", "long-2", "seeds", "other-seeds"]
 PYTHONS = [f"Programming Language :: Python :: 3.{minor}" for minor in (11, 12, 13)]
 FILES = {
     ".gitignore": "build/\n__pycache__/\n",
@@ -45,7 +46,10 @@ def _project(tmp_path, tmp_path_factory, monkeypatch):
         monkeypatch.delenv(name)
     monkeypatch.setenv("GIT_CONFIG_GLOBAL", os.devnull)
     git("init", "--quiet")
-    commit(FILES | {".ci/release.py": (ROOT / ".ci/release.py").read_text("utf-8")})
+    script = (ROOT / ".ci/release.py").read_text("utf-8")
+    # Each check costs a clone and five processes, so a few stand for all.
+    fewer = f"CHECKS = [name for name in CHECKS if name in {CHECKS}]\n"
+    commit(FILES | {".ci/release.py": script.replace("if __name__", fewer + "if __name__")})
 
 
 def git(*arguments):
@@ -203,7 +207,7 @@ def test_an_interrupted_check_has_neither_failed_nor_passed(ending, code):
 
 
 def test_the_name_of_a_suite_stands_for_its_parts():
-    assert release("check", "simulation") == ["simulation-1", "simulation-2"]
+    assert release("check", "long") == ["long-1", "long-2"]
 
 
 def test_an_unknown_check_is_rejected():
