@@ -21,7 +21,9 @@ def test_a_command_of_the_readme_is_the_same_on_windows(name):
 
 def run_script(folder, readme):
     (folder / ".ci").mkdir()
-    (folder / "README.md").write_text(readme)
+    (folder / "docs").mkdir()
+    for page in ("README.md", "docs/installation.md"):
+        (folder / page).write_text(readme)
     script = shutil.copy(ROOT / ".ci/readme.py", folder / ".ci")
     return subprocess.run([sys.executable, script, "demo"], capture_output=True, text=True, check=False)
 
