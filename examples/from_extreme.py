@@ -56,7 +56,14 @@ async def live(conn: Connection, places: Path) -> None:
         up_to_date.set()
 
     people = Listener(
-        conn, "people", handlers, checkpoints=FileCheckpoints(places), caught_up=caught_up, page_size=1000
+        conn,
+        "people",
+        handlers,
+        checkpoints=FileCheckpoints(places),
+        name="people",
+        on_ahead="raise",
+        caught_up=caught_up,
+        page_size=1000,
     )
     async with trio.open_nursery() as nursery:
         await nursery.start(people.run)

@@ -34,10 +34,12 @@ async def count(events: list[Event], db: SqliteTransaction) -> None:
         db.defer(ADD, [order["drink"], order["count"]])
 
 
-def listener(conn: Connection, path: Path) -> Listener:
+def make_listener(conn: Connection, path: Path) -> Listener:
     """Return a listener that keeps the totals in this file."""
     store = SqliteCheckpoints(path, setup=SETUP)
-    return Listener(conn, "orders", count, checkpoints=store, batch=500, on_ahead="raise", on_error=DeadLetter())
+    return Listener(
+        conn, "orders", count, checkpoints=store, name="orders", batch=500, on_ahead="raise", on_error=DeadLetter()
+    )
 
 
 def totals(path: Path) -> dict[str, int]:
@@ -53,7 +55,7 @@ async def order(conn: Connection, *drinks: str) -> WriteResult:
 
 async def follow(url: str, path: Path) -> None:
     """Keep the totals of a server until Ctrl-C or SIGTERM. The listener then finishes its batch."""
-    async with open_connection(url) as conn, run_listeners(listener(conn, path)):
+    async with open_connection(url) as conn, run_listeners(make_listener(conn, path)):
         with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
             await anext(signals)
 
@@ -65,7 +67,7 @@ async def main() -> None:
         async with open_node() as node, open_connection(node.settings) as conn:
             for drinks in (["tea", "coffee", "tea"], ["water", "tea"]):
                 written = await order(conn, *drinks)
-                async with run_listeners(keeping := listener(conn, path)):
+                async with run_listeners(keeping := make_listener(conn, path)):
                     await keeping.reached(written)
                     print(f"up to order {keeping.status.place}: {totals(path)}")
 

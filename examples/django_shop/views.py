@@ -3,7 +3,7 @@
 from django.http import HttpRequest, JsonResponse
 from django.urls import path
 
-from trio_extreme import NewEvent, blocking
+from trio_extreme import NewEvent, TemporaryError, blocking
 
 from .events import conn
 from .models import Sales
@@ -17,7 +17,8 @@ def order(request: HttpRequest) -> JsonResponse:
     try:
         with blocking.fail_after(5):
             written = conn.append("orders", NewEvent.json("OrderPlaced", {"item": item}))
-    except TimeoutError:
+    except (TimeoutError, TemporaryError):
+        # A client that retries can order twice. To prevent that, use a command with an id, as examples/service does.
         return JsonResponse({"detail": "the order may or may not have been placed"}, status=503)
     return JsonResponse({"number": written.last})
 

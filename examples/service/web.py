@@ -24,7 +24,10 @@ Account = Annotated[str, Path(pattern="^[a-z0-9]{1,40}$")]
 
 
 class Payment(BaseModel):
-    """A request to move money. One that is repeated with the same `id` counts once."""
+    """A request to move money. One that is repeated with the same `id` counts once.
+
+    A client that may retry must send an `id`, because a request without one is always a new payment.
+    """
 
     amount: Decimal = Field(gt=0, max_digits=12, decimal_places=2)
     id: UUID4 = Field(default_factory=uuid4)

@@ -51,6 +51,20 @@ conn.ping()
 """
 """The parent fills a queue in a folder, and uses the connection before it forks."""
 
+ORDER_DURING_OUTAGE = """
+from dataclasses import replace
+from django.conf import settings
+from django.test import Client
+from trio_extreme.testing import serve_event_store
+
+with serve_event_store() as server:
+    settings.EVENT_STORE_URL = replace(server.settings, operation_timeout=2)
+    client = Client(SERVER_NAME="localhost")
+    client.post("/orders", {"item": "tea"})
+assert client.post("/orders", {"item": "tea"}).status_code == 503
+"""
+"""With the server gone, the append fails before the view's own timeout."""
+
 
 @pytest.fixture
 def variables(event_store_server):
@@ -99,6 +113,11 @@ def test_forked_workers_take_orders_and_the_command_counts_them(tmp_path, variab
     assert len({line for line in web.log.splitlines() if line.startswith("answered by")}) >= 3
     assert "the parent has reconnected 0 times" in web.log
     assert "Traceback" not in web.log
+
+
+def test_a_transient_error_gets_status_503(django):
+    with django("shell", "-c", ORDER_DURING_OUTAGE) as command:
+        assert command.process.wait(TIMEOUT) == 0, command.log
 
 
 def test_an_error_of_the_handler_makes_a_dead_letter(tmp_path, django, conn):

@@ -117,7 +117,7 @@ async def test_no_event_type_forges_an_event_in_the_browser():
     assert [line.partition(":")[0] for line in lines] == ["id", "event", "data", ""]
 
 
-async def test_a_browser_resumes_after_its_last_event_of_a_stream_of_links(conn):
+async def test_a_browser_resumes_after_its_last_event_of_a_stream_of_links_or_starts_again_if_it_is_ahead(conn):
     async def browse(last_id):
         parts = []
 
@@ -134,3 +134,4 @@ async def test_a_browser_resumes_after_its_last_event_of_a_stream_of_links(conn)
     first = (await browse(None))[:2]
     rest = await browse(int(first[-1]["id"]))
     assert [int(message["data"]) for message in first + rest] == list(range(3, 10))
+    assert await browse(100) == first + rest

@@ -2,7 +2,8 @@
 
 import re
 import signal
-from contextlib import contextmanager
+import sqlite3
+from contextlib import closing, contextmanager
 from functools import partial
 
 import httpx
@@ -113,8 +114,14 @@ def test_a_late_payment_is_refunded_and_an_erased_address_is_unreadable_and_free
     assert [event for event in conn.read_all() if b"example.org" in event.data] == []
 
 
-def test_an_error_of_a_listener_ends_the_service(start, conn):
-    with start() as (shop, _):
+def test_an_unreadable_event_blocks_no_other_seat_but_an_error_of_a_listener_ends_the_service(start, conn, tmp_path):
+    with start() as (shop, client):
         conn.append("seat-1", NewEvent.json("Reserved", {}))
-        assert shop.process.wait(TIMEOUT) == 1
+        client.put("/seats/2/orders/a")
+        until_status(shop, client, 2, {"a": "Confirmed"})
         assert "UnreadableEvent" in shop.log
+        with closing(sqlite3.connect(tmp_path / "shop.db", isolation_level=None, timeout=TIMEOUT)) as db:
+            db.execute("UPDATE trio_extreme_checkpoints SET checkpoint = 'nonsense'")
+        conn.append("seat-3", NewEvent.json("Expired", {"seat": "3", "order": "a"}))
+        assert shop.process.wait(TIMEOUT) == 1
+        assert "is damaged" in shop.log

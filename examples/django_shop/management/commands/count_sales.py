@@ -20,22 +20,27 @@ def count(events: list[Event], _db: object) -> None:
         Sales.objects.filter(item=item).update(many=F("many") + many)
 
 
+def make_listener(conn: blocking.Connection) -> blocking.Listener:
+    """Return the listener that fills the table."""
+    return blocking.Listener(
+        conn,
+        "orders",
+        count,
+        checkpoints=DjangoCheckpoints(),
+        name="orders",
+        standby=True,
+        batch=500,
+        on_ahead="raise",
+        on_error=DeadLetter(),
+    )
+
+
 class Command(BaseCommand):
     """Runs until SIGTERM. An error that ends the listener ends the command too."""
 
     help = "Keep the table of sales up to date."
 
     def handle(self, **_options: object) -> None:
-        listener = blocking.Listener(
-            conn,
-            "orders",
-            count,
-            checkpoints=DjangoCheckpoints(),
-            standby=True,
-            batch=500,
-            on_ahead="raise",
-            on_error=DeadLetter(),
-        )
         signal.signal(signal.SIGTERM, lambda *_: sys.exit())
-        with blocking.run_listeners(listener) as running:
+        with blocking.run_listeners(make_listener(conn)) as running:
             running.wait()
