@@ -48,6 +48,11 @@ ASYNCPG = ("postgresql+psycopg", "postgresql+asyncpg")
 # --- in processes of their own
 
 
+def has_mailer_started(shop):
+    has_table = ("trio_extreme_checkpoints",) in shop.objects_in_public()
+    return has_table and shop.query("SELECT name FROM trio_extreme_checkpoints WHERE checkpoint <> ''") == [("mailer",)]
+
+
 @pytest.mark.parametrize(
     ("files", "changes", "is_pooled"),
     [
@@ -65,10 +70,13 @@ def test_a_deploy_a_rollback_and_a_drop(release, shop, add_role, pgbouncer, *, f
         old.paste_checksum()
     new = release(files, NUMBER, *changes, dsn=dsn)
     new.edit(UPPER_CASE)
-    shop.order(30)
+    history = 30
+    shop.order(history)
     old.build()
     with ExitStack() as serving_old:
         assert serving_old.enter_context(old.replica())() == shop.fold()
+        # Django's mailer starts in another process than the one that has answered.
+        wait_until(lambda: has_mailer_started(shop))
 
         code, log = new.try_build()
         assert (code, shop.schemas()) == (1, [old.schema])
@@ -82,12 +90,12 @@ def test_a_deploy_a_rollback_and_a_drop(release, shop, add_role, pgbouncer, *, f
             shop.order(30)
             with old.replica() as ask_old:
                 assert ask_old() == shop.fold()
-                wait_until(lambda: len(old.receipts + new.receipts) >= len(shop.orders))
+                wait_until(lambda: len(old.receipts + new.receipts) >= len(shop.orders) - history)
                 assert drop(dsn, old.schema).code == 1
     assert trio.run(run_command, "drop", dsn, "--yes") == 0
     assert shop.schemas() == [f"reports_v{number}"]
     receipts = old.receipts + new.receipts
-    assert len(receipts) == len(set(receipts)) == len(shop.orders)
+    assert len(receipts) == len(set(receipts)) == len(shop.orders) - history
     assert "WARNING" not in old.log + new.log
 
 
@@ -387,6 +395,7 @@ def test_a_service_without_versions_adopts_them(shop, caplog):
             assert dict(new.sales()) == shop.fold()
 
     caplog.set_level("INFO")
+    run(serve_and_send_mail(*unversioned))
     shop.order(3)
     run(main())
     assert shop.query("SELECT name FROM trio_extreme_checkpoints") == [("mailer",)]
@@ -411,6 +420,7 @@ def test_a_new_number_repairs_the_rows_of_a_forgotten_one(shop):
 @pytest.mark.parametrize(("options", "receipts"), [([], 7), (["--schema", "reports_v1"], 5)])
 def test_a_restore_of_only_the_version_sends_no_email_again(shop, caplog, options, receipts):
     caplog.set_level("INFO")
+    run(serve_and_send_mail("1"))
     shop.order(3)
     run(serve_and_send_mail("1"))
     subprocess.run([find_programs() / "pg_dump", "-Fc", "-f", "dump", shop.dsn], check=True)
@@ -427,6 +437,7 @@ def test_after_a_restore_a_version_that_is_ahead_is_dropped_and_built_again(
     shop, monkeypatch, tmp_path, event_store_server, caplog
 ):
     caplog.set_level("INFO")
+    run(serve_and_send_mail("1"))
     shop.order(4)
     run(load("1").build())
     backup = tmp_path / "backup.jsonl"
