@@ -81,7 +81,7 @@ async def test_the_example_passes_the_check(example):
 
 
 async def test_the_example_does_not_deadlock(example, sales, caplog):
-    ordered = await order(example["conn"], many=500, items=50)
+    ordered = await order(example["conn"], many=5000, items=50)
     await build(example["listener"])
     assert dict(sales.read_sales()) == ordered
     assert "had a deadlock" not in caplog.text

@@ -61,9 +61,10 @@ with serve_event_store() as server:
     settings.EVENT_STORE_URL = replace(server.settings, operation_timeout=2)
     client = Client(SERVER_NAME="localhost")
     client.post("/orders", {"item": "tea"})
-assert client.post("/orders", {"item": "tea"}).status_code == 503
+    server.call(lambda node: node.faults.pause())
+    assert client.post("/orders", {"item": "tea"}).status_code == 503
 """
-"""With the server gone, the append fails before the view's own timeout."""
+"""The second append raises `OutcomeUnknown`, which is not a `TimeoutError`."""
 
 
 @pytest.fixture
