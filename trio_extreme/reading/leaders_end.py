@@ -5,6 +5,8 @@ does a node that is about to lead. Even a single address can belong to such a no
 Rule 2: over gRPC, the log seems to end at its last visible event, but a valid checkpoint can lie after that event. TCP
 reports the end of the last record, and the progress of a filter can name an event that `$all` hides.
 Rule 3: if the user cannot tell a soft delete from a reset, it counts as a reset, and the message says what is missing.
+Rule 4: an election rejects the check of rule 1, but a server that has just started ignores it for seconds, while new
+events can pass the checkpoint. So at a single address that has never failed, silence confirms the finding.
 """
 
 from __future__ import annotations
@@ -56,12 +58,19 @@ async def compare_with_leader(
         return PastEnd(AheadOfServer(*ahead), isinstance(page, MissingOrDeleted))  # noqa: ASYNC910 - as above
 
     try:
-        if await compare(lambda: requests.call(position.probe(), credentials, deadline=deadline)) is None:
-            return None
+        first = await compare(lambda: requests.call(position.probe(), credentials, deadline=deadline))
+        if first is None or await _has_just_started(requests, stream, credentials):
+            return first
         return await compare(lambda: requests.ask_leader(position.probe(), stream, credentials, requests.deadline()))
     except (ServerError, FrameTooLarge, *UNAVAILABLE):
         # There is no leader, or it does not answer.
         return None  # noqa: ASYNC910 - the call has waited
+
+
+async def _has_just_started(requests: RequestManager, stream: str, credentials: Credentials | None) -> bool:
+    is_silent = not requests.may_elect and await requests.ignores_leader_check(stream, credentials)
+    # A new connection would explain the silence too.
+    return is_silent and not requests.may_elect  # noqa: ASYNC910 - the caller has waited
 
 
 async def is_in_hidden_tail(

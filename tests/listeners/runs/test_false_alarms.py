@@ -205,6 +205,27 @@ async def test_a_start_at_one_address_waits_for_the_election(autojump_clock, grp
     assert seen.checkpoints == [2]
 
 
+@pytest.mark.parametrize("grpc", [False, True])
+@pytest.mark.parametrize("timeout", [0.5, 5, 30])
+async def test_a_restore_is_noticed_while_the_server_starts_and_writes_go_on(
+    autojump_clock, grpc, timeout, store, seen
+):
+    async def write():
+        await trio.sleep(0.5)
+        await tcp.append("people", new_events(10))
+
+    await store.store("people", "5@people")
+    async with open_with_tcp("23.10") as (node, tcp), trio.open_nursery() as nursery:
+        await tcp.append("people", new_events(3))
+        node.faults.starting(silent=0, refusing=0)
+        port = node.http_port if grpc else node.settings.port
+        settings = node.settings.replace(grpc=grpc, port=port, operation_timeout=timeout)
+        async with open_connection(settings, connect=node.connect) as conn:
+            nursery.start_soon(write)
+            with pytest.raises(CheckpointBeyondEnd), trio.fail_after(60):
+                await listen(conn, seen, checkpoints=store, on_ahead="raise").run()
+
+
 # --- soft deletes
 
 
