@@ -127,6 +127,73 @@ def test_a_handler_that_pauses_in_a_copy_keeps_its_session(driver, shop, start, 
     wait_until(lambda: not shop.query(MARKS, [OF_VOUCHER]))
 
 
+@pytest.fixture
+def limited(shop, dsn):
+    """The address for a login with three connections, which can assume the role `owners`."""
+    shop.query("CREATE ROLE owners; CREATE ROLE limited LOGIN PASSWORD 'x' CONNECTION LIMIT 3 IN ROLE owners")
+    shop.query("GRANT ALL ON SCHEMA public TO owners; GRANT ALL ON seen TO owners")
+    yield psycopg.conninfo.make_conninfo(dsn, user="limited", password="x")
+    shop.query("DROP OWNED BY limited, owners; DROP ROLE limited, owners")
+
+
+@contextmanager
+def paused_in_copy(shop, start, dsn, **options):
+    """Keep a handler silent in a COPY during the block, and then check that its first attempt succeeds."""
+
+    def load(connection):
+        with connection.cursor().copy(COPY) as copy:
+            calls.append("load")
+            assert may_continue.wait(PATIENCE)
+            copy.write_row([0])
+
+    async def handle(event, db):
+        db.run(load)
+
+    calls = []
+    may_continue = threading.Event()
+    shop.append(1)
+    replica = start(handle, store=PostgresCheckpoints(dsn, timeout=2 * TIMEOUT), **options)
+    replica.until(lambda: calls)
+    try:
+        yield
+    finally:
+        may_continue.set()
+    replica.until(lambda: shop.rows() == [0])
+    assert calls == ["load"]
+    wait_until(lambda: not shop.query(MARKS, [OF_VOUCHER]))
+
+
+@each_driver(["own-blocking"])
+def test_a_partition_keeps_its_session_without_room_for_another_connection(driver, shop, limited, start):
+    with psycopg.connect(limited) as frozen, paused_in_copy(shop, start, limited, partitions=2, concurrency=1):
+        frozen.execute("SELECT pg_advisory_lock_shared(%s, %s)", [OF_STORE, 3500 * TIMEOUT])
+        wait_until(lambda: frozen.info.backend_pid not in dict(shop.query(MARKS, [OF_STORE])))
+        frozen.close()
+
+
+@each_driver(["own-blocking"])
+def test_a_store_with_another_role_vouches_for_its_session(driver, shop, limited, start):
+    with paused_in_copy(shop, start, f"{limited} options='-c role=owners'"):
+        wait_until(lambda: shop.query(MARKS, [OF_VOUCHER]))
+
+
+@each_driver(["own-blocking"])
+def test_a_copy_that_makes_progress_frees_the_second_connection(driver, shop, start, dsn):
+    def load(connection):
+        with connection.cursor().copy(COPY) as copy:
+            wait_until(lambda: query(dsn, MARKS, [OF_VOUCHER]))
+            voucher = query(dsn, MARKS, [OF_VOUCHER])
+            copy.write(b"0\n" * 100_000)
+            wait_until(lambda: query(dsn, MARKS, [OF_VOUCHER]) != voucher)
+
+    async def handle(event, db):
+        db.run(load)
+
+    shop.append(1)
+    start(handle, timeout=TIMEOUT).until_at(0)
+    assert len(shop.rows()) == 100_000
+
+
 @each_driver(["own-blocking"])
 def test_a_slow_rebuild_does_not_end_an_idle_neighbour(driver, shop, start):
     def clear(db):

@@ -206,9 +206,9 @@ async def test_a_start_at_one_address_waits_for_the_election(autojump_clock, grp
 
 
 @pytest.mark.parametrize("grpc", [False, True])
-@pytest.mark.parametrize("timeout", [0.5, 5, 30])
+@pytest.mark.parametrize("seconds", [0.5, 5, 30])
 async def test_a_restore_is_noticed_while_the_server_starts_and_writes_go_on(
-    autojump_clock, grpc, timeout, store, seen
+    autojump_clock, grpc, seconds, store, seen
 ):
     async def write():
         await trio.sleep(0.5)
@@ -219,7 +219,7 @@ async def test_a_restore_is_noticed_while_the_server_starts_and_writes_go_on(
         await tcp.append("people", new_events(3))
         node.faults.starting(silent=0, refusing=0)
         port = node.http_port if grpc else node.settings.port
-        settings = node.settings.replace(grpc=grpc, port=port, operation_timeout=timeout)
+        settings = node.settings.replace(grpc=grpc, port=port, operation_timeout=seconds)
         async with open_connection(settings, connect=node.connect) as conn:
             nursery.start_soon(write)
             with pytest.raises(CheckpointBeyondEnd), trio.fail_after(60):
