@@ -4,20 +4,33 @@
 
 import json
 import os
+import re
+import signal
 import subprocess
 import sys
 from collections import Counter, defaultdict
+from contextlib import contextmanager
 
 import trio
 
-from tests.released.programs import RELEASES, ROOT
+from tests.released.programs import COMMITS, RELEASES, ROOT
 from tests.released.replica import LISTENERS
 from tests.support.reaper import tie_to_this_process
-from trio_extreme import ALL, NewEvent, __version__
+from trio_extreme import ALL, NewEvent
 
-NEW = __version__
-OLD = next(release for release in reversed(RELEASES) if release != NEW)
+NEW = "new"
+OLD = "old"
 PATIENCE = 90
+LOG_LINE_PREFIX = "%m [%p] <%a> "
+# The server logs this for `pg_terminate_backend`, and for its idle timers.
+TERMINATION = re.compile(r"\[(\d+)\] <(.*)> FATAL: +terminating connection due to (.*)")
+
+
+def previous_release():
+    """Return the newest release with another package. The version cannot tell, as it changes only for a release."""
+    command = ["git", "diff", "--quiet", COMMITS[RELEASES[-1]], "--", "trio_extreme"]
+    is_released = subprocess.run(command, cwd=ROOT, check=False).returncode == 0
+    return RELEASES[-2 if is_released else -1]
 
 
 class Replica:
@@ -38,7 +51,7 @@ class Replica:
 
 
 class Deployment:
-    def __init__(self, conn, url, db, dsn, *, old_package, folder):
+    def __init__(self, conn, url, db, dsn, *, postgres, old_package, folder):
         self.db = db
         self.running = []
         self._conn = conn
@@ -48,12 +61,16 @@ class Deployment:
         self._folder = folder
         self._started = 0
         self._written = Counter()
+        self._postgres = postgres
+        self._log_start = len(postgres.read_log())
+        # The process id and the replica of each session that may be ended.
+        self._abandoned = set()
 
-    async def start(self, release, *, version=None, stream=ALL):
+    async def start(self, release, *, version=None, stream=ALL, store_timeout=60):
         self._started += 1
         name = f"{release}-{self._started}"
         output = self._folder / f"{name}.out"
-        arguments = json.dumps([name, self._url, self._dsn, version, stream])
+        arguments = json.dumps([name, self._url, self._dsn, version, stream, store_timeout])
         with output.open("wb") as stdout:
             # Python looks in the current folder first, so the child finds that package and today's tests.
             process = await trio.lowlevel.open_process(
@@ -65,7 +82,7 @@ class Deployment:
             )
         replica = Replica(name, f"model_v{version}" if version else "public", tie_to_this_process(process), output)
         self.running.append(replica)
-        await self.until(replica.has_printed, f"running {release}")
+        await self.until(replica.has_printed, f"running {self._packages[release].resolve()}")
         return replica
 
     async def stop(self, replica):
@@ -75,10 +92,36 @@ class Deployment:
         self.running.remove(replica)
 
     async def kill(self, replica):
-        replica.process.kill()
-        await replica.process.stdin.aclose()
-        await replica.process.wait()
+        with self._abandoning_sessions(replica):
+            replica.process.kill()
+            await replica.process.stdin.aclose()
+            await replica.process.wait()
         self.running.remove(replica)
+
+    @contextmanager
+    def frozen(self, replica):
+        with self._abandoning_sessions(replica):
+            replica.process.send_signal(signal.SIGSTOP)
+            yield
+        replica.process.send_signal(signal.SIGCONT)
+
+    @contextmanager
+    def _abandoning_sessions(self, replica):
+        """Let the server end the sessions that a replica has during the block, but no earlier or later ones."""
+        earlier = self.ended_sessions()
+        yield
+        pids = self.column("SELECT pid FROM pg_stat_activity WHERE application_name = %s", replica.name)
+        pids += [pid for pid, _ in self.ended_sessions().keys() - earlier.keys()]
+        self._abandoned |= {(pid, replica.name) for pid in pids}
+
+    def ended_sessions(self):
+        """Return the server's reason for ending each session, by its process id and its replica."""
+        found = TERMINATION.findall(self._postgres.read_log(), self._log_start)
+        return {(int(pid), name): reason for pid, name, reason in found}
+
+    def assert_no_healthy_session_was_ended(self):
+        ended = {session: reason for session, reason in self.ended_sessions().items() if session not in self._abandoned}
+        assert not ended, f"healthy sessions were ended: {ended}"
 
     async def write(self, stream, count=1, **data):
         """Append events, and return the number of the last."""

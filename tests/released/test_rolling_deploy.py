@@ -1,4 +1,7 @@
-"""Replicas of the previous release and of today's package share a database, and apply each event exactly once."""
+"""Replicas of the previous release and of today's package share a database, and apply each event exactly once.
+
+Neither release may end a session of a healthy replica.
+"""
 
 import compileall
 import ssl
@@ -10,19 +13,25 @@ import trio
 
 from tests.proxies.conftest import certificate
 from tests.proxies.running import haproxy_lines, run_haproxy
-from tests.released.deployment import NEW, OLD, Deployment
+from tests.released.deployment import LOG_LINE_PREFIX, NEW, OLD, Deployment, previous_release
 from tests.released.programs import extract
 from tests.released.replica import LISTENERS
-from tests.support.postgres import dsn, postgres
+from tests.support.postgres import dsn, pgbouncer, query, running_postgres
+from tests.support.systems import needs_signals
 from trio_extreme import open_connection
 from trio_extreme.embedded import open_node
 
-__all__ = ["certificate", "dsn", "postgres"]
+__all__ = ["certificate", "dsn", "pgbouncer"]
 
 pytestmark = [pytest.mark.long, pytest.mark.postgres]
 
 PARTITIONED = [name for name, (_, options) in LISTENERS.items() if "partitions" in options]
+STREAMS = [f"orders-{number}" for number in range(6)]
 RACED = "orders-raced"
+MAX_CONNECTIONS = 300
+# The default of a store. With less, a replica on a busy machine would really count as frozen.
+TIMEOUT = 10
+PLACES = dict(zip(LISTENERS, cycle(["copy", "pipeline", "transaction"])))
 # Advisory locks make races rare. With these objects before `pg_catalog`, a replica gets every lock and sees no other.
 WITHOUT_LOCKS = """
     CREATE FUNCTION pg_try_advisory_lock(bigint) RETURNS boolean RETURN pg_try_advisory_lock_shared($1);
@@ -34,11 +43,32 @@ BLOCKED = """
     WHERE waiter.application_name = %s AND holder.application_name = %s
 """
 
+each_route = pytest.mark.parametrize("route", ["direct", "pgbouncer"])
+each_order = pytest.mark.parametrize("releases", [(OLD, NEW), (NEW, OLD)], ids=["old_first", "new_first"])
+
+
+@pytest.fixture(scope="module")
+def postgres():
+    """A server that has room for each session's second connection, and names the replicas in its log."""
+    with running_postgres() as server:
+        query(server.dsn, f"ALTER SYSTEM SET max_connections = {MAX_CONNECTIONS}")
+        query(server.dsn, f"ALTER SYSTEM SET log_line_prefix = '{LOG_LINE_PREFIX}'")
+        server.stop()
+        server.start()
+        yield server
+
+
+@pytest.fixture
+def replica_dsn(route, dsn, pgbouncer):
+    if route == "direct":
+        return dsn
+    return pgbouncer("session", default_pool_size=MAX_CONNECTIONS, max_client_conn=MAX_CONNECTIONS)
+
 
 @pytest.fixture(scope="module")
 def old_package(tmp_path_factory):
     folder = tmp_path_factory.mktemp("release")
-    extract(OLD, ["trio_extreme"], folder)
+    extract(previous_release(), ["trio_extreme"], folder)
     compileall.compile_dir(folder, quiet=2)
     return folder
 
@@ -61,12 +91,15 @@ async def url(protocol, certificate):
 
 
 @pytest.fixture
-async def service(url, dsn, old_package, tmp_path):
-    with psycopg.connect(dsn, autocommit=True) as db:
+async def service(url, postgres, replica_dsn, old_package, tmp_path):
+    with psycopg.connect(postgres.dsn, autocommit=True) as db:
         async with open_connection(url) as conn:
-            service = Deployment(conn, url, db, dsn, old_package=old_package, folder=tmp_path)
+            service = Deployment(
+                conn, url, db, replica_dsn, postgres=postgres, old_package=old_package, folder=tmp_path
+            )
             try:
                 yield service
+                service.assert_no_healthy_session_was_ended()
             finally:
                 with trio.fail_after(60, shield=True):
                     for replica in service.running.copy():
@@ -74,7 +107,7 @@ async def service(url, dsn, old_package, tmp_path):
 
 
 async def keep_writing(service, done):
-    streams = cycle(f"orders-{number}" for number in range(6))
+    streams = cycle(STREAMS)
     while not done.is_set():
         await service.write(next(streams))
         # Each event causes up to forty transactions, and a busy machine must keep up.
@@ -99,6 +132,7 @@ async def replace(service, outgoing, release, end):
 
 
 @pytest.mark.parametrize("protocol", ["grpc"])
+@each_route
 async def test_deploys_and_rollbacks_during_writes(service):
     done = trio.Event()
     async with trio.open_nursery() as nursery:
@@ -121,6 +155,61 @@ async def test_deploys_and_rollbacks_during_writes(service):
         await service.stop(replica)
         assert service.is_complete(replica.schema)
         assert service.has_dead_letters(replica.schema, 0)
+
+
+async def stall(service, active, standby, gate, places):
+    """Wait until each replica has an open transaction in every listener that it runs."""
+    for stream in STREAMS:
+        await service.write(stream, stall=gate, places=places)
+    for replica, names in (active, LISTENERS), (standby, PARTITIONED):
+        await service.until(replica.has_printed, *(f"{name} is at {gate}" for name in names))
+
+
+async def write_until_applied(service, replica, listeners):
+    done = trio.Event()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(keep_writing, service, done)
+        await service.until(service.has_applied, replica, listeners)
+        done.set()
+    await service.until(service.is_complete, replica.schema)
+
+
+@needs_signals
+@pytest.mark.parametrize("protocol", ["tcp"])
+@each_route
+@each_order
+async def test_a_slow_replica_keeps_its_sessions_and_a_frozen_one_is_replaced(service, releases):
+    active = await service.start(releases[0], store_timeout=TIMEOUT)
+    await write_until_applied(service, active, LISTENERS)
+    standby = await service.start(releases[1], store_timeout=TIMEOUT)
+    await write_until_applied(service, standby, PARTITIONED)
+
+    # Without partitions, a standby of any release takes a silent COPY or pipeline for a frozen replica.
+    places = {name: PLACES[name] if name in PARTITIONED else "transaction" for name in LISTENERS}
+    await stall(service, active, standby, "slow", places)
+    # Other processes measure this time. They need two timeouts to notice a stall and end its session.
+    await trio.sleep(2.5 * TIMEOUT)
+    for replica in active, standby:
+        await replica.open_gate("slow")
+    await service.until(service.is_complete, "public")
+    assert service.ended_sessions() == {}
+    assert [name for name in LISTENERS if service.has_applied(standby, [name])] == PARTITIONED
+
+    await stall(service, active, standby, "frozen", PLACES)
+    with service.frozen(active):
+        await standby.open_gate("frozen")
+        await service.until(service.is_complete, "public")
+    assert {"administrator command", "idle-in-transaction timeout"} <= set(service.ended_sessions().values())
+
+    # The handlers that wake up must commit nothing, and their replica must be able to take over again.
+    await active.open_gate("frozen")
+    await service.stop(standby)
+    for stream in STREAMS:
+        await service.write(stream)
+    await service.until(service.is_complete, "public")
+    await service.stop(active)
+    assert service.is_complete("public")
+    assert service.has_dead_letters("public", 0)
 
 
 class Races:
@@ -181,7 +270,8 @@ class Races:
 
 
 @pytest.mark.parametrize("protocol", ["tcp"])
-@pytest.mark.parametrize("releases", [(OLD, NEW), (NEW, OLD)], ids=["old_first", "new_first"])
+@pytest.mark.parametrize("route", ["direct"])
+@each_order
 async def test_each_release_wins_and_loses_races_for_a_checkpoint(service, dsn, releases, monkeypatch):
     service.db.execute(WITHOUT_LOCKS)
     monkeypatch.setenv("PGOPTIONS", "-c search_path=public,pg_catalog")
