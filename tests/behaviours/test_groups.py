@@ -27,10 +27,10 @@ from trio_extreme import (
 )
 from trio_extreme.embedded import open_node
 
-#: The settings of Extreme's own tests.
+#: The settings of Extreme's own tests, with a longer timeout: a busy server can answer a second late.
 SETTINGS = PersistentSettings(
     start_from=START,
-    message_timeout=0.5,
+    message_timeout=5.0,
     max_retry_count=10,
     checkpoint_after_time=1.0,
     checkpoint_min_count=1,
@@ -69,6 +69,12 @@ async def take_over(conn):
         yield events
 
 
+async def assert_all_are_settled(conn):
+    """The next consumer would get an unacked event at once. On a server, `assert_silent` ends before its timeout."""
+    async with take_over(conn) as events:
+        await assert_silent(events)
+
+
 # --- consuming
 
 
@@ -92,6 +98,20 @@ async def test_stored_and_new_events_arrive_once_if_acked(conn, stored, in_fligh
             assert event.number == number
             await events.ack(event.ack_id if by_id else event)
         await assert_silent(events)
+    await assert_all_are_settled(conn)
+
+
+@pytest.mark.parametrize("by_id", [False, True])
+@pytest.mark.parametrize("version", ["5.0", "26.1"])
+async def test_acked_events_arrive_once_from_a_server_that_is_a_second_late(node, conn, by_id):
+    await create(conn)
+    async with consume(conn) as events:
+        node.faults.delay(1.2)
+        await conn.append("people", new_events(5))
+        for _ in range(5):
+            event = await next_item(events)
+            await events.ack(event.ack_id if by_id else event)
+        await assert_silent(events)
 
 
 @pytest.mark.server
@@ -108,7 +128,7 @@ async def test_the_next_consumer_gets_only_unacked_events(conn):
 
 async def assert_nothing_but(events, numbers):
     """Check that only these events are redelivered for a while."""
-    with trio.move_on_after(2):
+    with trio.move_on_after(SETTINGS.message_timeout + 2):
         async for event in events:
             assert event.number in numbers
 
@@ -189,6 +209,7 @@ async def test_the_retry_limit_parks_but_skip_and_stop_do_not(conn):
         assert event.number == 3
         await events.ack(event)
         await assert_silent(events)
+    await assert_all_are_settled(conn)
     assert await read_numbers(conn, stream_of_group("parked")) == [0]
 
 
