@@ -80,7 +80,7 @@ class Postgres:
     def clear(self) -> None:
         """End all sessions and drop all tables. A new database would be hundreds of files to write and remove."""
         others = "FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
-        schemas = "SELECT nspname FROM pg_namespace WHERE nspname !~ '^(pg_|information_schema)'"
+        schemas = "SELECT quote_ident(nspname) FROM pg_namespace WHERE nspname !~ '^(pg_|information_schema)'"
         deadline = time.monotonic() + TIMEOUT
         with psycopg.connect(self.dsn, autocommit=True) as connection:
             # With its own timeout, the function would wait a tenth of a second for each session in turn.
