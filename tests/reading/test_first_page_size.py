@@ -60,7 +60,8 @@ async def read_across_a_loss(node, settings, pages_before=0):
     async with open_connection(settings, connect=node.connect) as conn, trio.open_nursery() as nursery:
         node.faults.delay(ROUND_TRIP)
         nursery.start_soon(cut)
-        return await page_lengths(conn)
+        lengths = await page_lengths(conn)
+    return lengths
 
 
 @pytest.mark.parametrize(

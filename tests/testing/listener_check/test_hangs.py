@@ -79,7 +79,7 @@ def test_a_handler_in_a_thread_of_its_own():
 
 def test_a_handler_that_cannot_be_interrupted_is_logged(caplog):
     async def handle(event):
-        with trio.move_on_after(60, shield=True):
+        with trio.move_on_after(60, shield=True):  # noqa: ASYNC912 - the log is empty at first
             while HUNG not in caplog.text:  # noqa: ASYNC110 - another thread writes the log
                 await trio.sleep(0.5)
 
