@@ -61,7 +61,7 @@ async def read_across_a_loss(node, settings, pages_before=0):
         node.faults.delay(ROUND_TRIP)
         nursery.start_soon(cut)
         lengths = await page_lengths(conn)
-    return lengths
+    return lengths  # noqa: RET504 - flake8-async rejects a return inside the nursery
 
 
 @pytest.mark.parametrize(
