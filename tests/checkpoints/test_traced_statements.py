@@ -22,9 +22,8 @@ EVENTS = 10
 
 @pytest.fixture
 def instrumentor():
-    from opentelemetry.instrumentation.psycopg import PsycopgInstrumentor  # noqa: PLC0415 - `nox -s lowest` lacks it
-
-    return PsycopgInstrumentor()
+    reason = "it needs a newer OpenTelemetry than that of `nox -s lowest`"
+    return pytest.importorskip("opentelemetry.instrumentation.psycopg", reason=reason).PsycopgInstrumentor()
 
 
 @pytest.fixture
