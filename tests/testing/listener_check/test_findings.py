@@ -199,27 +199,40 @@ def bill():
 
 def handle(event, db):
     db.cursor().execute("INSERT INTO orders VALUES ('new')")
-    transaction.on_commit(bill)
+    if step == "remedy":
+        bill()
+    else:
+        transaction.on_commit(bill)
 
 def make(conn):
     return blocking.Listener(conn, "orders", handle, checkpoints=DjangoCheckpoints())
 
-if step == "check":
+if step in ("check", "remedy"):
     check_listener(make, [("orders", NewEvent("Placed"))], read="SELECT * FROM orders", reset="DELETE FROM orders")
 with blocking.open_connection(url) as conn, blocking.run_listeners(listener := make(conn)):
-    if step == "crash":
+    if step in ("crash", "remedy"):
         conn.append("orders", NewEvent("Placed"))
     listener.catch_up()
 print(connection.cursor().execute("SELECT * FROM orders").fetchall())
 """
 
 
-@pytest.mark.slow
-def test_a_crash_loses_a_callback(event_store_server, tmp_path):
-    def run(step):
+@pytest.fixture
+def run(event_store_server, tmp_path):
+    def run_step(step):
         command = [sys.executable, "-c", WITH_CALLBACK, step, event_store_server.connection_string]
         return subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=90, check=False)
 
+    return run_step
+
+
+@pytest.mark.slow
+def test_a_write_in_the_handler_replaces_a_callback(run):
+    assert literal_eval(run("remedy").stdout) == [("billed",)]
+
+
+@pytest.mark.slow
+def test_a_crash_loses_a_callback(run):
     reported = rows_in(run("check").stderr, "crash")
     assert run("crash").returncode == 3
     assert reported == literal_eval(run("resume").stdout) == [("new",)]
