@@ -9,6 +9,7 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 from dataclasses import dataclass, fields, replace
 from datetime import UTC, datetime
+from enum import StrEnum
 from functools import partial
 
 import pytest
@@ -345,6 +346,28 @@ async def test_the_id_of_a_command_keeps_the_form_that_earlier_releases_stored(c
     )
     await loans.decide("loans", lambda _: [Lent(5)], id="Names.MEMBER")
     assert (await loans.decide(member("loans"), lambda _: [Lent(5)], id=member("bonus"))).is_repeat
+
+
+class Tenants(StrEnum):
+    ACME = "acme"
+
+
+class Name(str):
+    __slots__ = ()
+
+
+@each_protocol
+@pytest.mark.parametrize("stream", [Tenants.ACME, Name("acme")], ids=["StrEnum", "subclass"])
+async def test_an_error_keeps_a_name_that_is_formatted_as_its_value(conn, stream):
+    with pytest.raises(te.WrongExpectedVersion) as caught:
+        await conn.append(stream, te.NewEvent("Lent"), expected=5)
+    assert caught.value.stream is stream
+
+
+@pytest.mark.parametrize("method", ["__str__", "__format__"])
+def test_a_subclass_that_hides_its_value_is_converted(method):
+    hidden = type("Hidden", (str,), {"__format__": str.__format__, method: lambda *_: "***"})
+    assert type(te.Credentials("admin", hidden("changeit")).password) is str
 
 
 async def test_a_lazy_password_still_logs_in(conn):
