@@ -75,6 +75,7 @@ async def test_statements_that_only_resemble_such_a_copy_run(shop):
     async def handle(event, db):
         await db.execute("CREATE TEMP TABLE stdin AS SELECT 1 AS copy")
         await db.execute("SELECT copy FROM stdin")
+        await db.execute("SELECT E'a'\n'\\'; COPY a FROM STDIN '")
         await db.execute("COPY (SELECT copy FROM stdin) TO '/dev/null' -- to stdout")
         await db.execute("COPY notes FROM PROGRAM 'echo from stdin'")
         await db.execute("COPY notes FROM '/dev/null'; SELECT copy FROM stdin")

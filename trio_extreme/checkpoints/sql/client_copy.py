@@ -14,8 +14,10 @@ from typing import Any
 from trio_extreme.errors import InvalidArgument
 
 _CLIENT = re.compile(r"\bstd(in|out)\b", re.IGNORECASE)
+# After a line break, another literal continues the string, with the same escapes.
+_ESCAPED_STRING = r"[eE]'(?:[^'\\]|\\.|''|'[ \t\r]*\n\s*')*'"
 _TOKEN = re.compile(
-    r"""--[^\n]* | /\* | [eE]'(?:[^'\\]|\\.|'')*' | '[^']*' | "[^"]*" | \$(\w*)\$.*?\$\1\$ | \w[\w$]* | \S""",
+    rf"""--[^\n]* | /\* | {_ESCAPED_STRING} | '[^']*' | "[^"]*" | \$(\w*)\$.*?\$\1\$ | \w[\w$]* | \S""",
     re.DOTALL | re.VERBOSE,
 )
 _COMMENT_EDGE = re.compile(r"/\*|\*/")
