@@ -180,7 +180,7 @@ async def test_https_negotiates_http_1(address, nursery):
     nursery.start_soon(serve, server, AsyncMock(return_value=Response(200, (), b"[]")))
     async with open_admin(Settings(tls=client_tls, **address), connect=AsyncMock(return_value=ours)) as admin:
         assert await admin.groups() == []
-    assert server.selected_alpn_protocol() is None
+    assert server.selected_alpn_protocol() == "http/1.1"
 
 
 async def test_read_only_changes_nothing(node):

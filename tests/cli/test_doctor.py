@@ -128,4 +128,4 @@ def test_the_state_of_a_grpc_server_is_requested_with_http_1(cli, start_server, 
     server = start_server(version="26.1", http_tls=make_tls_contexts().server)
     monkeypatch.setattr("trio_extreme.cli.doctor.http_get", get := AsyncMock(wraps=http_get))
     assert "26.1" in last_message(cli("doctor", f"esdb://127.0.0.1:{server.http_port}?tlsVerifyCert=false"))
-    assert get.call_args.args[0].selected_alpn_protocol() is None
+    assert get.call_args.args[0].selected_alpn_protocol() == "http/1.1"

@@ -148,6 +148,17 @@ async def test_only_grpc_offers_http_2_with_a_shared_context(grpc, openssl, neut
     assert await negotiate(other_client) == neutral
 
 
+async def test_discovery_offers_http_1_for_a_proxy_that_routes_by_protocol(autojump_clock):
+    async def discover(stream):
+        async def connect(host, port):
+            return stream
+
+        async with open_connection(Settings(nodes=["https://localhost:2113"], tls=client()), connect=connect):
+            pass
+
+    assert await negotiate(discover) == "http/1.1"
+
+
 def test_threads_that_share_a_context_make_their_own_offers():
     barrier = threading.Barrier(2)
 

@@ -71,7 +71,7 @@ class Call:
         """Open a stream to a node, or with its settings to `address`. Raises `ConnectFailed`."""
         self.address = str(address or node.address)
         try:
-            return await open_stream(node, self._connect, address, is_first=False)
+            return await open_stream(node, self._connect, address, is_first=False, is_http=True)
         except ConnectionLost as error:
             where = self.address if node.grpc else f"the web interface at {self.address}"
             raise ConnectFailed(f"{self.action}: could not connect to {where}: {error}", [error]) from error

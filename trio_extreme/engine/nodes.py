@@ -328,7 +328,13 @@ class Discovery:
                 stream = await connect()
                 if tls:
                     stream = await start_tls(
-                        stream, tls, name, http2=settings.grpc, spelling=spelling_of(settings), connect_again=connect
+                        stream,
+                        tls,
+                        name,
+                        http2=settings.grpc,
+                        http1=True,
+                        spelling=spelling_of(settings),
+                        connect_again=connect,
                     )
                 try:
                     authority = authority_of(settings, address)

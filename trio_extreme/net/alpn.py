@@ -3,7 +3,7 @@
 The list belongs to the `SSLContext`, which the program may share with other clients. A connection copies the list when
 it is created. Python cannot read the list, so the user's list cannot be restored.
 
-Rule 1: only gRPC offers a protocol. The TCP port of server 21.10 rejects an offer, and HTTP/1.1 needs none.
+Rule 1: the TCP protocol offers nothing, because server 21.10 rejects that. HTTP does, because a proxy may route by it.
 Rule 2: `h2` does not stay in the context, because a client that speaks only HTTP/1.1 would then negotiate it.
 """
 
@@ -23,12 +23,12 @@ _locks: dict[int, threading.Lock] = {}
 
 
 @contextmanager
-def offering(context: ssl.SSLContext, *, http2: bool) -> Iterator[None]:
+def offering(context: ssl.SSLContext, protocol: str | None) -> Iterator[None]:
     """Set the offer of the connections that are created in this block. The block must not wait."""
     neutral = [] if ssl.OPENSSL_VERSION_INFO >= _CLEARS_LIST else ["http/1.1"]
     with _locks.setdefault(os.getpid(), threading.Lock()):
         try:
-            context.set_alpn_protocols(["h2"] if http2 else neutral)
+            context.set_alpn_protocols(neutral if protocol is None else [protocol])
             yield
         finally:
             context.set_alpn_protocols(neutral)

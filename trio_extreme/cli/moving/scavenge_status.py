@@ -110,7 +110,7 @@ class Pages:
             waiting = waiting_for(f"an answer from the web interface at {address}")
             with trio.move_on_after(settings.attempt_timeout), suppress(TrioExtremeError), waiting:
                 web = settings.replace(tls=tls or None, grpc=False)
-                stream = await open_stream(web, self._connect, address)
+                stream = await open_stream(web, self._connect, address, is_http=True)
                 try:
                     response = await exchange(stream, str(address), Request("GET", path, tuple(headers.items())))
                 finally:
