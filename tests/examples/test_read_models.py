@@ -6,10 +6,8 @@ from decimal import Decimal
 
 import pytest
 from sqlalchemy import NullPool, make_url
-from sqlalchemy.ext.asyncio import create_async_engine
 
 from examples import read_model
-from examples.asyncio_service import balances
 from examples.service.accounts import TYPES, Deposited, Withdrawn
 from examples.service.balances import Balances
 from examples.ticket_shop.domain import Confirmed, Expired, Reserved, TooLate
@@ -78,6 +76,10 @@ async def test_the_balances_of_the_service(database):
 
 @pytest.mark.postgres
 def test_the_balances_of_the_asyncio_service(dsn):
+    from sqlalchemy.ext.asyncio import create_async_engine  # noqa: PLC0415 - it needs greenlet
+
+    from examples.asyncio_service import balances  # noqa: PLC0415 - as above
+
     query(dsn, (ROOT / "examples/asyncio_service/schema.sql").read_text("utf-8"))
     engine = create_async_engine(make_url(dsn).set(drivername="postgresql+psycopg"), poolclass=NullPool)
     sql = {"read": "SELECT * FROM account_balances", "reset": "DELETE FROM account_balances"}
