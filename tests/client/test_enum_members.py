@@ -9,7 +9,6 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 from dataclasses import dataclass, fields, replace
 from datetime import UTC, datetime
-from enum import StrEnum
 from functools import partial
 
 import pytest
@@ -181,7 +180,8 @@ async def test_calls_have_the_same_results(face, version, scenario):
 async def use_spans(node, conn, s):
     spans = Recorder()
     traced = instrument(conn, tracer_provider=spans.provider)
-    await traced.append(s("loans"), te.NewEvent.json(s("Lent"), {}))
+    admin = te.Credentials(s("admin"), s("changeit"))
+    await traced.append(s("loans"), te.NewEvent.json(s("Lent"), {}), credentials=admin)
     await traced.create_persistent(s("loans"), s("mail"), te.PersistentSettings(start_from=te.START))
     for opening in (
         traced.read_stream(s("loans")),
@@ -232,7 +232,20 @@ async def use_indexes_and_faults(node, conn, s):
         return first.stream, (await anext(events)).stream
 
 
-@pytest.mark.parametrize("scenario", [use_spans, use_snapshots_and_several_streams, use_nak, use_indexes_and_faults])
+async def use_conflicts(node, conn, s):
+    async def disturb(_):
+        await conn.append("loans", te.NewEvent.of(Lent(1)))
+        return [Lent(2)]
+
+    loans = te.Aggregates(conn, te.EventTypes(Lent), initial=lambda: 0, evolve=lambda total, _: total)
+    with pytest.raises(te.TooManyConflicts) as caught:
+        await loans.decide(s("loans"), disturb)
+    return str(caught.value)
+
+
+@pytest.mark.parametrize(
+    "scenario", [use_spans, use_snapshots_and_several_streams, use_nak, use_indexes_and_faults, use_conflicts]
+)
 async def test_further_features_have_the_same_results(scenario, autojump_clock):
     outcomes = []
     for s in (str, member):
@@ -266,7 +279,7 @@ def test_the_store_of_a_framework_has_the_same_checkpoint(name, dsn):
 VALUES = {
     "credentials": lambda s: te.Credentials(s("ana"), s("secret")),
     "token": lambda s: te.Credentials(token=s("secret")).token,
-    "settings": lambda s: te.Settings(host=s("db"), username=s("ana"), connection_name=s("shop"), mode=s("read")),
+    "settings": lambda s: te.Settings(host=s("db"), tls_server_name=s("db"), mode=s("read")),
     "seeds": lambda s: (
         te.Settings(nodes=[s("a:1"), (s("b"), 2), te.Settings(nodes="c").nodes[0]._replace(host=s("d"))]).nodes
     ),
@@ -348,26 +361,26 @@ async def test_the_id_of_a_command_keeps_the_form_that_earlier_releases_stored(c
     assert (await loans.decide(member("loans"), lambda _: [Lent(5)], id=member("bonus"))).is_repeat
 
 
-class Tenants(StrEnum):
-    ACME = "acme"
+async def test_the_appends_of_an_admin_share_round_trips(caplog):
+    ana = te.Credentials(member("ana"), "secret")
+    async with (
+        open_node(version="5.0") as node,
+        te.open_connection(node.settings) as conn,
+        te.open_admin(node.settings) as admin,
+    ):
+        await admin.create_user("ana", password="secret", groups=["$admins"])
+        # If everybody may read system streams, only the user's account shows that the server keeps the order.
+        await conn.set_default_acl(te.DefaultAcl(system_streams=te.Acl(read="$all")))
+        with caplog.at_level("INFO"):
+            await conn.append_many([te.NewAppend("loans", te.NewEvent("Lent")) for _ in range(20)], credentials=ana)
+    assert "$admins" not in caplog.text
 
 
-class Name(str):
-    __slots__ = ()
-
-
-@each_protocol
-@pytest.mark.parametrize("stream", [Tenants.ACME, Name("acme")], ids=["StrEnum", "subclass"])
-async def test_an_error_keeps_a_name_that_is_formatted_as_its_value(conn, stream):
-    with pytest.raises(te.WrongExpectedVersion) as caught:
-        await conn.append(stream, te.NewEvent("Lent"), expected=5)
-    assert caught.value.stream is stream
-
-
-@pytest.mark.parametrize("method", ["__str__", "__format__"])
-def test_a_subclass_that_hides_its_value_is_converted(method):
-    hidden = type("Hidden", (str,), {"__format__": str.__format__, method: lambda *_: "***"})
-    assert type(te.Credentials("admin", hidden("changeit")).password) is str
+@pytest.mark.parametrize("login", ["ana", "a:b"])
+async def test_a_rejected_login_is_named_by_its_value(login):
+    async with open_node() as node, te.open_admin(node.settings) as admin:
+        with pytest.raises((te.NotAuthenticated, te.InvalidArgument), match=f" '{login}'[: ]"):
+            await admin.users(credentials=te.Credentials(member(login), "wrong"))
 
 
 async def test_a_lazy_password_still_logs_in(conn):

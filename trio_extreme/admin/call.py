@@ -18,7 +18,7 @@ from trio_extreme.errors import (
     TrioExtremeError,
 )
 from trio_extreme.model.settings import Settings
-from trio_extreme.model.values import Credentials, check_credentials
+from trio_extreme.model.values import Credentials, as_str, check_credentials
 from trio_extreme.net.http import authorization
 from trio_extreme.net.transport import Address, Connect
 
@@ -62,7 +62,7 @@ class Call:
         if user is not None:
             check_credentials(user)
             if ":" in user.login:
-                raise InvalidArgument(f"username: {user.login!r} contains a colon, which HTTP cannot express")
+                raise InvalidArgument(f"username: {as_str(user.login)!r} contains a colon, which HTTP cannot express")
             header = authorization(user)
             self.secrets = (header.partition(" ")[2], user.password)
             self.authorization = {"authorization": header}
@@ -97,7 +97,7 @@ class Call:
     def _who(self) -> str:
         if self.user is None:
             return "anonymous users"
-        return f"user {self.user.login!r}" if self.user.login else "the user of this token"
+        return f"user {as_str(self.user.login)!r}" if self.user.login else "the user of this token"
 
 
 def probe_timeout(node: Settings) -> float:

@@ -21,7 +21,7 @@ from trio_extreme.client.connection import Connection
 from trio_extreme.errors import OutcomeUnknown, TrioExtremeError, WrongExpectedVersion
 from trio_extreme.model.appends import NewAppend
 from trio_extreme.model.events import NewEvent
-from trio_extreme.model.values import Position
+from trio_extreme.model.values import Position, as_str
 from trio_extreme.operations.atomic import CHECKS
 from trio_extreme.operations.filtering import CheckFilterSupport
 
@@ -106,5 +106,5 @@ async def _send(conn: Connection, numbers: Mapping[str, int], append: Callable[[
 
 def _conflict(refusal: WrongExpectedVersion, numbers: Mapping[str, int], doubt: OutcomeUnknown | None) -> Conflict:
     # For an atomic append, the name is the peer's.
-    stream = refusal.stream if refusal.stream in numbers else next(iter(numbers))
+    stream = as_str(refusal.stream) if refusal.stream in numbers else next(iter(numbers))
     return Conflict(stream, numbers[stream], refusal.actual, doubt)

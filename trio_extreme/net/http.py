@@ -19,7 +19,7 @@ import h11
 import trio
 
 from trio_extreme.errors import ConnectionLost, InvalidArgument, ProtocolError, ServerError
-from trio_extreme.model.values import Credentials
+from trio_extreme.model.values import Credentials, as_str
 
 Headers: TypeAlias = tuple[tuple[str, str], ...]
 """Names and values. Received names are in lower case."""
@@ -101,7 +101,7 @@ def authorization(credentials: Credentials) -> str:
         raise InvalidArgument(msg)
     if credentials.token:
         return f"Bearer {credentials.token}"
-    return "Basic " + b64encode(f"{credentials.login}:{credentials.password}".encode()).decode()
+    return "Basic " + b64encode(f"{as_str(credentials.login)}:{as_str(credentials.password)}".encode()).decode()
 
 
 def ascii_authority(address: str) -> str:

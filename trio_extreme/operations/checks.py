@@ -7,6 +7,7 @@ from contextlib import suppress
 from trio_extreme.errors import EventNotFound, ServerError, StreamNotFound
 from trio_extreme.model.events import Event
 from trio_extreme.model.metadata import SETTINGS, DefaultAcl
+from trio_extreme.model.values import as_str
 from trio_extreme.operations.base import Operation
 from trio_extreme.operations.reading import LAST, ReadOne
 
@@ -21,7 +22,7 @@ class CheckAccount(ReadOne[bool | None]):
     """
 
     def __init__(self, login: str) -> None:
-        super().__init__(f"$user-{login or 'admin'}", LAST, resolve_links=False, require_master=False)
+        super().__init__(f"$user-{as_str(login) or 'admin'}", LAST, resolve_links=False, require_master=False)
         self._login = login
 
     def value_of(self, event: Event) -> bool | None:

@@ -11,6 +11,7 @@ from uuid import UUID
 import trio
 from trio.lowlevel import checkpoint, checkpoint_if_cancelled, current_task
 
+from trio_extreme.converted import as_given
 from trio_extreme.engine.engine import Engine
 from trio_extreme.engine.failures import copy_error
 from trio_extreme.engine.mailbox import MAX_TAKE
@@ -103,16 +104,16 @@ class PersistentSubscription(Subscription[PersistentEvent]):
     @property
     def group(self) -> str:
         """The group's name."""
-        return self._group
+        return as_given(self._group)
 
     def statistics(self) -> SubscriptionStatistics:
         """Return how many events it holds at this moment, and how many acks and naks came too late."""
         buffer = self._buffer
         return SubscriptionStatistics(
-            self._stream,
+            self.stream,
             buffer.events,
             buffer.size,
-            group=self._group,
+            group=self.group,
             held=len(buffer.taken()),
             ignored_acks=buffer.ignored,
         )
@@ -123,7 +124,7 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         self._takers = Takers(self._buffer.max_events)
         self._auto_ack = self._auto_ack and can_auto_ack()
         if await self._connect(None):
-            self._buffer.notices.append(StreamMissing(self._stream))
+            self._buffer.notices.append(StreamMissing(self.stream))
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None

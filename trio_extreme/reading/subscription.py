@@ -11,6 +11,7 @@ from typing import Generic, Self, TypeVar
 
 import trio
 
+from trio_extreme.converted import as_given
 from trio_extreme.engine.engine import Engine
 from trio_extreme.engine.failures import copy_error
 from trio_extreme.engine.mailbox import Inbox
@@ -110,7 +111,7 @@ class Subscription(ABC, Generic[E]):
     @property
     def stream(self) -> str:
         """The stream's name, or an empty string for the log of all streams."""
-        return self._stream
+        return as_given(self._stream)
 
     @abstractmethod
     def statistics(self) -> SubscriptionStatistics:

@@ -66,7 +66,7 @@ class Spans:
         attributes["server.address"], attributes["server.port"] = self._address()
         user = self._settings.username if credentials is None else credentials.login
         if user:
-            attributes["db.user"] = user
+            attributes["db.user"] = as_str(user)
         if stream is not None:
             attributes["db.kurrentdb.stream"] = as_str(stream)
         return attributes
