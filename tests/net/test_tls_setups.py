@@ -14,6 +14,7 @@ from tests.net.test_certificate_files import NEW, OLD, open_signed_by, ping
 from tests.net.test_tls import CA, STRANGER, client, server
 from tests.support.apis import each_api
 from trio_extreme import CertificateRefused, ConnectFailed, InvalidArgument, Settings, open_admin, open_connection
+from trio_extreme.cli.moving.scavenge_status import Pages
 from trio_extreme.embedded import open_cluster, open_node
 from trio_extreme.net.transport import default_context
 from trio_extreme.testing.threaded import serve_event_store
@@ -157,6 +158,32 @@ async def test_discovery_offers_http_1_for_a_proxy_that_routes_by_protocol(autoj
             pass
 
     assert await negotiate(discover) == "http/1.1"
+
+
+async def ask_for_a_groups_page(settings, connect):
+    async with open_connection(settings, connect=connect) as conn:
+        await conn.create_persistent("loans", "mail")
+        # An operator may not read the stored settings.
+        await conn.ensure_persistent("loans", "mail", update=True)
+
+
+async def ask_for_the_scavenge(settings, connect):
+    await Pages(settings, connect).current()
+
+
+@pytest.mark.parametrize("ask", [ask_for_a_groups_page, ask_for_the_scavenge])
+async def test_a_request_for_a_page_offers_http_1(ask, autojump_clock):
+    async with open_node(port=None, **secure(name="localhost")) as node:
+        settings = settings_for(node, grpc=False, tls=client(), tls_server_name="localhost", username="ops")
+
+        async def run_client(stream):
+            async def connect(host, port):
+                return stream if port == node.http_port else await node.connect(host, port)
+
+            await ask(settings, connect)
+
+        with trio.fail_after(60):
+            assert await negotiate(run_client) == "http/1.1"
 
 
 def test_threads_that_share_a_context_make_their_own_offers():

@@ -219,8 +219,8 @@ print(connection.cursor().execute("SELECT * FROM orders").fetchall())
 
 @pytest.fixture
 def run(event_store_server, tmp_path):
-    def run_step(step):
-        command = [sys.executable, "-c", WITH_CALLBACK, step, event_store_server.connection_string]
+    def run_step(step, program=WITH_CALLBACK):
+        command = [sys.executable, "-c", program, step, event_store_server.connection_string]
         return subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=90, check=False)
 
     return run_step
@@ -236,3 +236,69 @@ def test_a_crash_loses_a_callback(run):
     reported = rows_in(run("check").stderr, "crash")
     assert run("crash").returncode == 3
     assert reported == literal_eval(run("resume").stdout) == [("new",)]
+
+
+WITH_SEPARATE_LISTENER = """
+import os, sys
+from pathlib import Path
+import django
+from django.conf import settings
+from django.db import connection
+from trio_extreme import FileCheckpoints, NewEvent, blocking
+from trio_extreme.checkpoints.django import DjangoCheckpoints
+from trio_extreme.testing.blocking import check_listener
+
+step, url = sys.argv[1:]
+settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.db"}})
+django.setup()
+connection.cursor().execute("CREATE TABLE IF NOT EXISTS orders (state TEXT)")
+
+def store(event, db):
+    db.cursor().execute("INSERT INTO orders VALUES ('new')")
+
+def bill(event):
+    if step == "crash before":
+        os._exit(3)
+    Path(f"{event.number}.bill").write_text("billed")
+    if step == "crash after":
+        os._exit(3)
+
+def bills(*_):
+    return {path.name: path.read_text() for path in Path().glob("*.bill")}
+
+def remove_bills(*_):
+    for name in bills():
+        Path(name).unlink()
+
+def make_model(conn):
+    return blocking.Listener(conn, "orders", store, checkpoints=DjangoCheckpoints())
+
+def make_billing(conn):
+    return blocking.Listener(conn, "orders", bill, checkpoints=FileCheckpoints("billing.json"))
+
+if step == "check":
+    events = [("orders", NewEvent("Placed"))]
+    check_listener(make_model, events, read="SELECT * FROM orders", reset="DELETE FROM orders")
+    check_listener(make_billing, events, read=bills, reset=remove_bills)
+    sys.exit()
+with blocking.open_connection(url) as conn:
+    if step != "resume":
+        conn.append("orders", NewEvent("Placed"))
+    for make in (make_model, make_billing):
+        with blocking.run_listeners(listener := make(conn)):
+            listener.catch_up()
+print((connection.cursor().execute("SELECT * FROM orders").fetchall(), bills()))
+"""
+
+
+@pytest.mark.slow
+def test_a_separate_listener_passes_the_check(run):
+    result = run("check", WITH_SEPARATE_LISTENER)
+    assert result.returncode == 0, result.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("crash", ["crash before", "crash after"])
+def test_a_crash_loses_no_effect_of_a_separate_listener(run, crash):
+    assert run(crash, WITH_SEPARATE_LISTENER).returncode == 3
+    assert literal_eval(run("resume", WITH_SEPARATE_LISTENER).stdout) == ([("new",)], {"0.bill": "billed"})
