@@ -183,8 +183,8 @@ def _check_in_time(consumer: CatchUp) -> Iterator[str]:
     """Yield events that were missing after the last fault and came too late. The consumer's own pauses do not count."""
     came = [entry.time for period in consumer.periods for entry in period.seen if entry.offset in consumer.due]
     if came:
-        calm_at = consumer.client.calm_at
-        took = max(came) - calm_at - consumer.busy(calm_at, max(came))
+        since = consumer.client.recovers_from
+        took = max(came) - since - consumer.busy(since, max(came))
         if took > consumer.client.bound:
             yield f"had caught up only {took:.3f} s after the last fault; the bound is {consumer.client.bound:g} s"
 

@@ -88,6 +88,11 @@ class Client:
                 self.trace.problem(f"{self.name}: it took {took:.3f} s to leave")
 
     @property
+    def recovers_from(self) -> float:
+        """The time at which `bound` begins. While data arrives, the client cannot notice that its own data is lost."""
+        return max(self.calm_at, self.wire.heard_one_way_at)
+
+    @property
     def bound(self) -> float:
         """Seconds within which everything must recover after the last fault."""
         settings = self.settings

@@ -47,6 +47,8 @@ class FrameChecker:
         self.ends = []
         #: Checks the client's buffers, once it is connected.
         self.check_buffers: Callable[[], None] = lambda: None
+        #: When the node's data last arrived over a gRPC connection that no longer carries the client's data.
+        self.heard_one_way_at = 0.0
         #: The ids of acked and nacked events.
         self.settled: set[bytes] = set()
         self._ledger = ledger

@@ -190,6 +190,11 @@ class Link:
             self._there.is_silent |= fault != "silence back"
             self._back.is_silent |= fault != "silence there"
 
+    def note_delivery(self) -> None:
+        """Note data that hides a fault from the client. Over TCP, the node's own heartbeats end that in seconds."""
+        if self._there.is_silent and not self.has_frames:
+            self._wire.heard_one_way_at = trio.current_time()
+
     def note(self, arrow: str, what: str | Frame) -> None:
         self._trace.note(f"{self._label} {arrow}", what)
 
@@ -246,6 +251,8 @@ class Direction:
 
     async def _hand_over(self, piece: bytes) -> None:
         await self._target.send_all(piece)
+        if self._arrow != _TO_NODE:
+            self._link.note_delivery()
         for frame in self._splitter.feed(piece) if self._link.has_frames else ():
             self._link.note(self._arrow, frame)
             if self._arrow == _TO_NODE:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
+from math import inf
 
 import trio
 
@@ -19,6 +20,8 @@ _MAY_FOLLOW: dict[type[Change], tuple[type[Change], ...]] = {
     Reconnecting: (Reconnecting, Connected, Closed),
     Closed: (),
 }
+_SEARCH = 100.0
+"""Seconds after which a user cancels a filtered read over gRPC. The library takes any silence for a long search."""
 
 
 class Poller(Repeating):
@@ -52,8 +55,13 @@ class Reader(Poller):
             reader = self.client.conn.read_all(filter=self._choice and self._choice.filter, **options)
         else:
             reader = self.client.conn.read_stream(self.stream, **options)
-        async with reader if ahead else nullcontext():
-            read = [(event.checkpoint, event.id.bytes_le) async for event in reader]
+        began = trio.current_time()
+        with trio.move_on_after(_SEARCH if self._choice and self.client.settings.grpc else inf) as patience:
+            async with reader if ahead else nullcontext():
+                read = [(event.checkpoint, event.id.bytes_le) async for event in reader]
+        if patience.cancelled_caught:
+            self._check_page_was_dropped(began)
+            return
         if backwards:
             read.reverse()
         stored = [event for event in self._stored() if start is None or (event.offset < start) == backwards]
@@ -65,6 +73,11 @@ class Reader(Poller):
         if read != [(event.offset, event.id) for event in due]:
             missing = [event.offset for event in due if event.offset not in offsets]
             self.problem(f"read {len(read)} of {len(due)} events with {options}, or wrong ones; missing: {missing[:5]}")
+
+    def _check_page_was_dropped(self, since: float) -> None:
+        faults = [fault for fault in self.context.node.faults.history if fault.time >= since]
+        if not any(fault.name == "drop_reply" and "hit: READ_ALL_EVENTS" in fault.details for fault in faults):
+            self.problem("hangs in a search, although the node has dropped no page")
 
     def _choose_start(self, end: Offset) -> Offset | None:
         """Return None, or the position of an event, which is often one of a transaction."""

@@ -25,6 +25,8 @@ FAILED_OVER_GRPC = {
     15: "a filtered subscription with room for one event overflowed with the server's reports alone, again and again",
     264: "a subscription waited for ever when the call that replaced its broken one got no answer",
     504: "a live subscription reported no gap when its stream was deleted between a broken call and the next one",
+    12000214: "the simulation expected a filtered read to end although the node had dropped its page",
+    12000231: "the simulation expected a reconnect while a group's retries hid that the way to the node was cut",
 }
 
 FOUND_BY = {
