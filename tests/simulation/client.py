@@ -89,7 +89,7 @@ class Client:
 
     @property
     def recovers_from(self) -> float:
-        """The time at which `bound` begins. While data arrives, the client cannot notice that its own data is lost."""
+        """When `bound` begins for catching up. While data arrives, the client cannot notice that its own is lost."""
         return max(self.calm_at, self.wire.heard_one_way_at)
 
     @property
