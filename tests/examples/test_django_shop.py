@@ -11,6 +11,7 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 
 from tests.examples.processes import TIMEOUT, running, serving, url_of
+from tests.support.celery_workers import KEEP_REPLACEMENTS
 from tests.support.postgres import dsn, postgres, query
 from trio_extreme import NewEvent, blocking
 
@@ -50,6 +51,29 @@ for number in range(6):
 conn.ping()
 """
 """The parent fills a queue in a folder, and uses the connection before it forks."""
+
+SLOW_CELERY_APP = """
+import time
+from celery import Celery
+from examples.django_shop.events import conn
+from examples.django_shop.tasks import ship
+from trio_extreme import NewEvent
+
+folders = {"data_folder_in": "queue", "data_folder_out": "queue", "polling_interval": 0.05}
+app = Celery(broker="filesystem://", broker_transport_options=folders)
+
+@app.task
+def pack_and_ship():
+    conn.append("parcels", NewEvent("PackingStarted"))
+    number = conn.last_number("parcels")
+    if number == 1:
+        time.sleep(5)
+    ship(number)
+
+pack_and_ship.delay()
+pack_and_ship.delay()
+"""
+"""The second task outlasts the three seconds in which Celery notices a shutdown and ends its supervisor thread."""
 
 ORDER_DURING_OUTAGE = """
 from dataclasses import replace
@@ -173,10 +197,26 @@ def test_two_commands_count_each_order_once_through_lost_connections_and_a_kill(
 
 def test_celerys_forked_workers_append(tmp_path, variables, conn):
     (tmp_path / "queue").mkdir()
-    (tmp_path / "shop.py").write_text(CELERY_APP)
+    (tmp_path / "shop.py").write_text(KEEP_REPLACEMENTS + CELERY_APP)
     options = ["--pool=prefork", "--concurrency=2", "--max-tasks-per-child=2", "--prefetch-multiplier=0"]
     with running(tmp_path, variables, "celery", "--app=shop", "worker", *options) as celery:
         celery.until(lambda: conn.last_number("shipments") == 5)
         assert celery.terminate() == 0
     assert sorted(event.json()["number"] for event in conn.read_stream("shipments")) == list(range(6))
+    assert "Traceback" not in celery.log
+
+
+@pytest.mark.parametrize(
+    ("preamble", "options"),
+    [("", []), (KEEP_REPLACEMENTS, ["--max-tasks-per-child=1"])],
+    ids=["as the manual advises", "in a replaced worker"],
+)
+def test_a_celery_task_appends_during_a_warm_shutdown(tmp_path, variables, conn, preamble, options):
+    (tmp_path / "queue").mkdir()
+    (tmp_path / "shop.py").write_text(preamble + SLOW_CELERY_APP)
+    pool = ["--pool=prefork", "--concurrency=1", "--prefetch-multiplier=0"]
+    with running(tmp_path, variables, "celery", "--app=shop", "worker", *pool, *options) as celery:
+        celery.until(lambda: conn.last_number("parcels") == 1)
+        assert celery.terminate() == 0
+    assert [event.json()["number"] for event in conn.read_stream("shipments")] == [0, 1]
     assert "Traceback" not in celery.log

@@ -1,4 +1,4 @@
-"""Updates the tests of a release for the internal modules and the messages that have changed since 0.10.0.
+"""Updates the tests of a release for what has changed since 0.10.0, such as internal modules and messages.
 
 programs.py and former_tests.py call `update_tests`. The tables here apply to every release, after the entries in
 differences/. Examples and documents are never changed, so a public import path that has moved still fails.
@@ -6,6 +6,8 @@ differences/. Examples and documents are never changed, so a public import path 
 
 import re
 from pathlib import Path
+
+from tests.support.celery_workers import KEEP_REPLACEMENTS
 
 PACKAGE = Path(__file__).resolve().parents[2] / "trio_extreme"
 
@@ -75,6 +77,8 @@ TEXTS = {
     "(faces|aio|blocking)": "(bridge|aio|blocking)",
     # Queries for the lock of a listener. The marks of all sessions are advisory locks too, but with two numbers.
     "WHERE locktype = 'advisory'": "WHERE objsubid = 1 AND locktype = 'advisory'",
+    # The test's own Celery app, which hangs now and then even without this library.
+    ".write_text(CELERY_APP)": f".write_text({KEEP_REPLACEMENTS!r} + CELERY_APP)",
     # Quotations from messages.
     "no StreamEventAppeared": "an event that cannot be decoded",
     '"other fields" in warning': '"stored fields differ" in warning',
