@@ -67,13 +67,14 @@ def pack_and_ship():
     conn.append("parcels", NewEvent("PackingStarted"))
     number = conn.last_number("parcels")
     if number == 1:
+        # Celery takes up to three seconds to notice a shutdown and end its supervisor thread. No task can observe that.
         time.sleep(5)
     ship(number)
 
 pack_and_ship.delay()
 pack_and_ship.delay()
 """
-"""The second task outlasts the three seconds in which Celery notices a shutdown and ends its supervisor thread."""
+"""The second task is still running when the pool closes."""
 
 ORDER_DURING_OUTAGE = """
 from dataclasses import replace
