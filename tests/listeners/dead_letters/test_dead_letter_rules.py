@@ -12,7 +12,7 @@ import trio
 from tests.listeners.dead_letters.bank import TABLE, entries_of
 from tests.listeners.dead_letters.retrying import A, B, bad_deploy, bank, bank_on, slowly, turns, version
 from tests.support.listening import logged, run_for, running
-from trio_extreme import ALL, STOP, CheckpointError, run_listeners
+from trio_extreme import ALL, STOP, AccessDenied, CheckpointError, run_listeners
 from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable, Row, Summary
 from trio_extreme.listeners.dead_letters import monitor, queues
 from trio_extreme.listeners.dead_letters.monitor import DeadLetterMonitor, QueueFull
@@ -246,11 +246,21 @@ async def test_only_an_unresolved_link_to_the_event_itself_means_that_it_is_gone
         await read_again(source_with(event=event), row(1), set())
 
 
-async def test_entries_that_are_gone_are_not_looked_for_without_a_server():
+async def test_entries_that_are_gone_are_not_looked_for_without_a_server(caplog):
     source = source_with()
     source.has_server = False
     await report_found(source, "listener", [row(1)])
     assert source.read_at.call_count == 0
+    assert "could not check whether the server has the events" in caplog.text
+
+
+@pytest.mark.parametrize(("error", "is_unknown"), [(AccessDenied("no"), True), (OtherEvent(), False), (None, False)])
+async def test_a_failed_search_for_an_entry_that_is_gone_is_reported(caplog, error, is_unknown):
+    source = source_with()
+    source.has_server = True
+    source.read_at.side_effect = error
+    await report_found(source, "listener", [row(1), row(2)])
+    assert ["marked as gone (2)" in text for text in caplog.messages] == [True] * is_unknown
 
 
 # --- in a listener

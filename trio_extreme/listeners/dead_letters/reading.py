@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable
-from contextlib import suppress
 
 import trio
 
@@ -48,18 +47,37 @@ async def read_again(source: Source, row: Row, waited_for: set[str]) -> Event | 
 
 
 async def report_found(source: Source, who: str, gone: Iterable[Row]) -> None:
-    """Log an ERROR if the server has the event of an entry that is marked as gone."""
+    """Log an ERROR if the server has the event of an entry that is marked as gone, or a WARNING if that is unknown."""
+    unchecked = 0
     for row in gone:
-        if not source.has_server:
+        is_found = await _is_found(source, row)
+        if is_found:
+            logger.error(
+                "%s cannot retry its dead letter %s/%d, although the server has the event. The entry is marked as "
+                "gone, so later events of its key may have been applied without it: the read model needs a rebuild",
+                *(who, printable(row.stream), row.number),
+            )
             return
-        with suppress(TrioExtremeError):
-            if await _read(source, row) is not None:
-                logger.error(
-                    "%s cannot retry its dead letter %s/%d, although the server has the event. The entry is marked as "
-                    "gone, so later events of its key may have been applied without it: the read model needs a rebuild",
-                    *(who, printable(row.stream), row.number),
-                )
-                return
+        if is_found is None:
+            unchecked += 1
+    if unchecked:
+        logger.warning(
+            "%s could not check whether the server has the events of its dead letters that are marked as gone (%d). "
+            "Call retry_dead_letters() again when it can read them",
+            *(who, unchecked),
+        )
+
+
+async def _is_found(source: Source, row: Row) -> bool | None:
+    """Return whether the server has the event of an entry, or None if that is unknown."""
+    if not source.has_server:
+        return None
+    try:
+        return await _read(source, row) is not None
+    except OtherEvent:
+        return False
+    except TrioExtremeError:
+        return None
 
 
 async def _has_passed(source: Source, row: Row) -> bool:

@@ -28,40 +28,43 @@ logger = logging.getLogger("trio_extreme.listeners")
 async def expecting_stream(
     conn: Connection, stream: str, credentials: Credentials | None, filter: Filter | None = None
 ) -> AsyncIterator[None]:
-    """Look once during the block. That is after a minute, because a new service has no events at first."""
+    """Check the source once during the block. That is after a minute, because a new service has no events at first."""
     named = index_named_by(filter)
     index = "" if named is None else named.prefixes[0]
     advice = _advise_on_hyphen(index, "$idx-ce-") if index else _advise_on_hyphen(stream, "$ce-")
 
     async def look_at_index() -> None:
-        await trio.sleep(FIRST_REMINDER)
-        with background_check("an index"):
-            engine = conn._engine
-            if await engine.filter_support.find_index(filter, credentials, engine.requests.deadline()) is None:
-                return
-            if not [event async for event in conn.read_all(count=1, filter=filter, credentials=credentials)]:
-                logger.warning(
-                    "a listener waits for index %r, which is empty; %s", index, advice, extra=with_code("empty-source")
-                )
+        engine = conn._engine
+        if await engine.filter_support.find_index(filter, credentials, engine.requests.deadline()) is None:
+            return
+        if not [event async for event in conn.read_all(count=1, filter=filter, credentials=credentials)]:
+            logger.warning(
+                "a listener waits for index %r, which is empty; %s", index, advice, extra=with_code("empty-source")
+            )
 
     async def look_at_stream() -> None:
-        await trio.sleep(FIRST_REMINDER)
-        with background_check("a projection's stream"):
-            if await conn.last_number(stream, credentials=credentials) is not None:
+        if await conn.last_number(stream, credentials=credentials) is not None:
+            return
+        msg = "a listener waits for stream %r, which does not exist; "
+        if advice:
+            msg += "%s. If the server's projection %s splits names elsewhere, check that it is running"
+            logger.warning(msg, stream, advice, projection_of(stream), extra=with_code("empty-source"))
+        else:
+            msg += "if it should have events, enable the server's projection %s, which writes it"
+            logger.warning(msg, stream, projection_of(stream), extra=with_code("empty-source"))
+
+    async def look_until_answered() -> None:
+        while True:
+            await trio.sleep(FIRST_REMINDER)
+            with background_check("an index" if index else "a projection's stream"):
+                await (look_at_index() if index else look_at_stream())
                 return
-            msg = "a listener waits for stream %r, which does not exist; "
-            if advice:
-                msg += "%s. If the server's projection %s splits names elsewhere, check that it is running"
-                logger.warning(msg, stream, advice, projection_of(stream), extra=with_code("empty-source"))
-            else:
-                msg += "if it should have events, enable the server's projection %s, which writes it"
-                logger.warning(msg, stream, projection_of(stream), extra=with_code("empty-source"))
 
     if projection_of(stream) is None and not advice:
         yield
         return
     async with open_plain_nursery() as nursery:
-        nursery.start_soon(look_at_index if index else look_at_stream)
+        nursery.start_soon(look_until_answered)
         yield
         nursery.cancel_scope.cancel()
 

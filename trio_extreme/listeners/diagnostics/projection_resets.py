@@ -88,6 +88,7 @@ class ResetWatch:
         origin = _origin_of(first)
         is_suspect = origin is None or origin.epoch != _NEVER_RESET
         change = "reset"
+        is_checked = False
         with trio.move_on_after(_READ_TIME), background_check("a projection's epoch"):
             if (link := await source.read_record(source.stream, checkpoint)) is not None:
                 return _origin_of(link)
@@ -95,11 +96,18 @@ class ResetWatch:
             if not is_suspect and await source.first_untruncated(source.stream) > checkpoint:
                 is_suspect = True
                 change = "deleted and created again"
+            is_checked = True
         if is_suspect:
             logger.warning(
                 "the projection that writes %r may have been %s since %s stored its checkpoint, because link %d "
                 "cannot be read and the next one follows a %s. If so, it gets its events again. %s",
                 *(source.stream, change, self._who, checkpoint, "reset" if change == "reset" else "deletion", _REMEDY),
+            )
+        elif not is_checked:
+            logger.warning(
+                "%s could not check whether the projection that writes %r was deleted and created again, because link "
+                "%d or the stream's metadata cannot be read. If so, it gets its events again. %s",
+                *(self._who, source.stream, checkpoint, _REMEDY),
             )
         return origin
 

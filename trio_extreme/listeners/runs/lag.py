@@ -5,6 +5,8 @@ a task asks the server instead.
 
 Counting the events of the log means downloading them. So they are all counted only while the listener is halted or
 stalled, and while the application reads the status. A standby counts one page in any case.
+
+After a failed request, the last count is only a lower bound, so a lag of 0 is reported as unknown.
 """
 
 from __future__ import annotations
@@ -21,8 +23,9 @@ from typing import Any, NamedTuple
 import trio
 
 from trio_extreme.engine.background import background_check
-from trio_extreme.errors import ProtocolError
+from trio_extreme.errors import AccessDenied, NotAuthenticated, ProtocolError
 from trio_extreme.listeners.delivery import Delivery
+from trio_extreme.listeners.diagnostics.denials import Denials
 from trio_extreme.listeners.progress import Progress
 from trio_extreme.listeners.runs.source import Source
 from trio_extreme.model.events import Event
@@ -64,8 +67,11 @@ class _Count(NamedTuple):
 class LagCounter:
     """Asks the server which events come after a listener's checkpoint. Any thread may read `count`."""
 
-    def __init__(self, source: Source, is_held_up: Callable[[], bool]) -> None:
+    def __init__(self, source: Source, is_held_up: Callable[[], bool], denials: Denials) -> None:
         self.count: _Count | None = None
+        #: True if the last request has failed, so that the server may have more events than `count` says.
+        self.has_failed = False
+        self._denials = denials
         self._was_read = False
         self._wanted_until = -inf
         self._source = source
@@ -77,6 +83,8 @@ class LagCounter:
 
     def forget(self) -> None:
         self.count = None
+        self.has_failed = False
+        self._denials.forget()
 
     @property
     def is_wanted(self) -> bool:
@@ -86,6 +94,11 @@ class LagCounter:
             self._wanted_until = trio.current_time() + _WANTED_FOR
         return trio.current_time() < self._wanted_until or self._is_held_up()
 
+    @property
+    def is_current(self) -> bool:
+        """Whether the listener would know of new events. Any thread may read it."""
+        return self._source.has_server and not self.has_failed
+
     async def refresh(self, checkpoint: Any, handled: int, epoch: object, *, enough: float = 1) -> None:
         """Ask the server, if there is one. Unless the lag is wanted, counting stops at `enough` events.
 
@@ -93,18 +106,28 @@ class LagCounter:
         """
         if not self._source.conn.is_connected:
             return
-        # The listener meets the same error when it continues.
+        has_failed = True
         with background_check("a listener's lag"):
-            known = await self._known_after(checkpoint, handled, epoch)
-            is_wanted = self.is_wanted
-            most = min(inf if is_wanted else enough, MAX_COUNTED) - len(known.positions)
-            if most > 0:
-                ahead = await self._source.look_ahead(known.end, inf if is_wanted else most)
-                known.positions.extend(ahead.positions)
-                known = known._replace(
-                    first=known.first or ahead.first, end=ahead.end, handled_at_end=known.handled_at_end + ahead.events
-                )
-            self.count = known
+            try:
+                self.count = await self._count_after(checkpoint, handled, epoch, enough)
+            except (AccessDenied, NotAuthenticated) as error:
+                self._denials.note(error)
+            else:
+                has_failed = False
+                self._denials.end()
+        self.has_failed = has_failed
+
+    async def _count_after(self, checkpoint: Any, handled: int, epoch: object, enough: float) -> _Count:
+        known = await self._known_after(checkpoint, handled, epoch)
+        is_wanted = self.is_wanted
+        most = min(inf if is_wanted else enough, MAX_COUNTED) - len(known.positions)
+        if most <= 0:
+            return known
+        ahead = await self._source.look_ahead(known.end, inf if is_wanted else most)
+        known.positions.extend(ahead.positions)
+        return known._replace(
+            first=known.first or ahead.first, end=ahead.end, handled_at_end=known.handled_at_end + ahead.events
+        )
 
     async def _known_after(self, checkpoint: Any, handled: int, epoch: object) -> _Count:
         """Return the part of the last count that comes after a checkpoint, so that no event is counted again."""
@@ -201,7 +224,7 @@ class Lag:
             # A standby has to know whether a checkpoint is overdue.
             enough = max(enough, progress.max_unstored)
         await self.lag_counter.refresh(self._handled, progress.handled, progress.jumps, enough=enough)
-        count = self.lag_counter.count
+        count = None if self.lag_counter.has_failed else self.lag_counter.count
         if self._is_standby and count is not None and count.first is None and count.epoch == jumps_before:
             try:
                 await self._until_next_event(count)
@@ -243,7 +266,7 @@ class Lag:
             first = handled + 1 if oldest is None else oldest.checkpoint
             events = (buffered if is_live else None) if end is None else max(0, end - first + 1)
         if events == 0:
-            return Measure(self._progress.last_handled, 0, 0.0) if self._source.has_server else Measure()
+            return Measure(self._progress.last_handled, 0, 0.0) if self.lag_counter.is_current else Measure()
         # If the next event has not been seen yet, the one before it is about as old.
         if oldest is None and events and backlog is not None:
             oldest = backlog.first
