@@ -7,7 +7,7 @@ They are typed as Any, because stubs for 200 classes would be longer than the co
 from __future__ import annotations
 
 from graphlib import TopologicalSorter
-from pathlib import Path
+from importlib import resources
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
@@ -16,7 +16,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSe
 from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message_factory import GetMessageClass
 
-_COMPILED = Path(__file__).with_name("messages.binpb")
+_COMPILED = resources.files("trio_extreme.grpc") / "messages.binpb"
 _GOOGLE = [any_pb2, duration_pb2, empty_pb2, struct_pb2, timestamp_pb2]
 
 

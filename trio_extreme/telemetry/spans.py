@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
-from importlib.metadata import version
 
 from opentelemetry import trace
 from opentelemetry.trace import Link, Span, SpanKind, StatusCode, TracerProvider
 from opentelemetry.util.types import AttributeValue
 
+from trio_extreme import __version__
 from trio_extreme.engine.changes import Changes
 from trio_extreme.errors import ProtocolError
 from trio_extreme.model.events import Event
@@ -25,7 +25,7 @@ class Spans:
     """Opens the spans of one connection."""
 
     def __init__(self, settings: Settings, changes: Changes, provider: TracerProvider | None) -> None:
-        self._tracer = trace.get_tracer("trio_extreme", version("trio-extreme"), provider)
+        self._tracer = trace.get_tracer("trio_extreme", __version__, provider)
         self._settings = settings
         self._changes = changes
 

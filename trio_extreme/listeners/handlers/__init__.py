@@ -1,5 +1,6 @@
 """Handlers: the registry, combined read models, batches, and the checks of the user's functions."""
 
+from trio_extreme.former_pickles import enter, upgraded
 from trio_extreme.listeners.handlers.base import STOP, Handler, Sign, ignore
 from trio_extreme.listeners.handlers.batches import InTurn
 from trio_extreme.listeners.handlers.combining import Model
@@ -38,3 +39,6 @@ __all__ = [
 
 # The pickles of 0.8.0 use this name.
 _Model = Model
+
+enter(__name__)
+upgraded(Handlers)

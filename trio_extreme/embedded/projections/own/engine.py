@@ -13,6 +13,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import cache
+from importlib import resources
 from importlib.util import find_spec
 from itertools import count
 from pathlib import Path
@@ -22,7 +23,7 @@ import trio
 from trio.testing import MockClock
 
 if TYPE_CHECKING:
-    # It runs as a script, but tools that bundle a program find modules only through import statements.
+    # It runs in another process, but tools that bundle a program find modules only through import statements.
     from trio_extreme.embedded.projections.own import worker  # noqa: F401
 
 TIME_LIMIT = 1.0
@@ -150,7 +151,7 @@ class Engine:
 
 @cache
 def _runtime() -> str:
-    return Path(__file__).with_name("runtime.js").read_text("utf-8")
+    return (resources.files("trio_extreme.embedded.projections.own") / "runtime.js").read_text("utf-8")
 
 
 def _runtime_lines() -> int:
@@ -159,8 +160,9 @@ def _runtime_lines() -> int:
 
 def _start(folder: Path) -> subprocess.Popen[bytes]:
     arguments = json.dumps([str(folder), TIME_LIMIT, MEMORY_LIMIT, KILL_TIMEOUT])
-    # Without `site` it starts faster.
-    command = [sys.executable, "-I", "-S", str(Path(__file__).with_name("worker.py")), arguments]
+    # Python cannot run a file that is inside a zip file, but it can import one. Without `site` it starts faster.
+    program = "import sys; sys.path.append(sys.argv[1]); import worker; worker.main(sys.argv[2])"
+    command = [sys.executable, "-I", "-S", "-B", "-c", program, str(Path(__file__).parent), arguments]
     pipe = subprocess.PIPE
     # In a session or group of its own, it does not get the Ctrl-C that is meant for the node.
     return subprocess.Popen(  # noqa: S603 - our own program

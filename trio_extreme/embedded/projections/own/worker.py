@@ -1,4 +1,4 @@
-"""The program that runs queries, each in a context of the JavaScript engine. `engine` starts it, and nobody imports it.
+"""The program that runs queries, each in a context of the JavaScript engine. `engine` starts it in a new process.
 
 A context has the language and `runtime.js`, and nothing that leads outside. The first line on stdin is that file. Then
 each request is two lines: its head, and the argument of its order. Each answer is three lines on stdout: the error or
@@ -80,12 +80,13 @@ def serve(folder: str, seconds: float, memory: int, patience: float) -> None:
         sys.stdout.buffer.flush()
 
 
-if __name__ == "__main__":
+def main(arguments: str) -> None:
+    """Run `serve` with the arguments in a JSON array."""
     if sys.platform == "win32":
-        import threading
+        import threading  # noqa: PLC0415 - it would slow down the start elsewhere
 
         # The main thread's stack is too small.
         threading.stack_size(2 * WINDOWS_STACK)
-        threading.Thread(target=serve, args=json.loads(sys.argv[1])).start()
+        threading.Thread(target=serve, args=json.loads(arguments)).start()
     else:
-        serve(*json.loads(sys.argv[1]))
+        serve(*json.loads(arguments))
