@@ -27,7 +27,7 @@ def make_listener(conn: blocking.Connection) -> blocking.Listener:
         "orders",
         count,
         checkpoints=DjangoCheckpoints(),
-        name="orders",
+        name="sales",
         standby=True,
         batch=500,
         on_ahead="raise",
