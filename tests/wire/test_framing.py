@@ -256,6 +256,27 @@ def test_small_chunks_cost_about_their_bytes(size):
     assert call_in_new_process(peak_of_feeding, payload_size, size) < payload_size * 5 / 4
 
 
+def peak_of_completing(payload_size, size):
+    """Return the peak of the memory that is allocated when the last chunk of a frame arrives."""
+    data = encode_frame(0xB3, ID.bytes_le, bytes(payload_size))
+    *chunks, last = [data[at : at + size] for at in range(0, len(data), size)]
+    buffer = FrameBuffer()
+    for chunk in chunks:
+        buffer.feed(chunk)
+    tracemalloc.start()
+    try:
+        ((_, _, _, body),) = buffer.feed(last)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert body == bytes(payload_size)
+    return peak
+
+
+def test_a_frame_in_pieces_is_copied_once():
+    assert call_in_new_process(peak_of_completing, 4_000_000, 65_536) < 4_000_000 * 5 / 4
+
+
 # Credentials.
 
 names_st = st.text(max_size=255).filter(lambda text: len(text.encode()) <= MAX_NAME_SIZE)

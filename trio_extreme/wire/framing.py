@@ -99,14 +99,12 @@ class FrameBuffer:
             dropped = min(self._skip, len(chunk))
             self._skip -= dropped
             chunk = chunk[dropped:]
-        if self._parts:
-            self._keep(chunk)
-            if self.buffered < self._need:
-                return []
-            chunk = b"".join(self._parts)
-            self._parts.clear()
-            self.buffered = 0
         batches: list[FrameBatch] = []
+        if self._parts:
+            if self.buffered + len(chunk) < self._need:
+                self._keep(chunk)
+                return []
+            chunk = self._join(batches, chunk)
         try:
             self._cut(batches, bytes(chunk))
         except ProtocolError as error:
@@ -126,6 +124,20 @@ class FrameBuffer:
         """Raise the error in the bytes after the frames that were returned last."""
         if self._error is not None:
             raise self._error
+
+    def _join(self, batches: list[FrameBatch], chunk: bytes | bytearray) -> bytes | bytearray:
+        """Add the chunk that supplies what the kept parts need. Return the bytes that remain to be cut."""
+        first, *others = self._parts
+        missing = self._need - self.buffered
+        self._parts.clear()
+        self.buffered = 0
+        if len(first) < _HEAD_SIZE:
+            return b"".join([first, *others, chunk])
+        # `_cut` has checked this head. Only the body is joined, because cutting the head off would copy it again.
+        _, command, flags, correlation = _HEADER.unpack_from(first)
+        body = b"".join([first[_HEAD_SIZE:], *others, chunk[:missing]])
+        batches.append((command, flags, correlation, [body]))
+        return chunk[missing:]
 
     def _cut(self, batches: list[FrameBatch], data: bytes) -> None:
         unpack = _LENGTH_AND_HEADER.unpack_from
