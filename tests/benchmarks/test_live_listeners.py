@@ -70,3 +70,10 @@ def test_a_group_is_timed_only_while_its_consumer_is_connected(url, client, meth
         conn.create_persistent(stream, grpc_works.GROUP, PersistentSettings(start_from=0))
         grpc_works.CLIENTS[client](url, stream, grpc_works.Work("group", method, 3), Consumers())
     assert counts == [1, 1]
+
+
+@pytest.mark.long
+def test_the_row_of_listeners_on_one_file_is_printed():
+    command = [sys.executable, "-m", "benchmarks.shared_sqlite", "--rounds=1"]
+    _, few, many, _ = subprocess.check_output(command, cwd=ROOT).splitlines()[2].split(b"|")[1:-1]
+    assert min(int(cell.replace(b",", b"")) for cell in (few, many)) > 0
