@@ -112,23 +112,24 @@ def test_a_target_that_commits_a_transaction_is_reached_with_an_empty_page():
 
 
 @pytest.mark.parametrize(
-    ("checkpoint", "ahead"),
+    ("checkpoint", "reported"),
     [
-        (Position(90, 90), False),
-        (Position(110, 110), False),
-        (inclusive(110, 110), False),
-        (Position(120, 30), True),
-        (Position(120, 120), True),
+        (Position(90, 90), None),
+        (Position(110, 110), inclusive(110, 110)),
+        (Position(110, 110, past=True), inclusive(110, 110)),
+        (inclusive(110, 110), None),
+        (Position(120, 30), Position(110, 110)),
+        (Position(120, 120), Position(110, 110)),
     ],
 )
-def test_the_probe_shows_whether_a_position_is_past_the_end(checkpoint, ahead):
+def test_the_probe_shows_whether_a_position_is_past_the_end(checkpoint, reported):
     position = in_log(checkpoint)
     end = schema.ReadAllEventsCompleted(
         commit_position=110, prepare_position=110, next_commit_position=110, next_prepare_position=110
     )
     assert schema.ReadAllEvents.FromString(payload_of(position.probe())).require_master
     page = read_answer(position.probe(), end.SerializeToString())
-    assert position.ahead_of(page) == ((checkpoint, Position(110, 110)) if ahead else None)
+    assert position.ahead_of(page) == (reported and (checkpoint, reported))
 
 
 def test_only_an_empty_page_suggests_a_position_past_the_end():

@@ -7,20 +7,47 @@ reports the end of the last record, and the progress of a filter can name an eve
 Rule 3: if the user cannot tell a soft delete from a reset, it counts as a reset, and the message says what is missing.
 Rule 4: an election rejects the check of rule 1, but a server that has just started ignores it for seconds, while new
 events can pass the checkpoint. So at a single address that has never failed, silence confirms the finding.
+Rule 5: with `on_ahead="raise"`, a check that could not be made does not count. It waits while there is no leader. A
+follower that lacks the checkpoint is bypassed with a second connection. If that fails, the follower may only lag, so
+the consumer continues after a WARNING, and asks again later.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+import logging
+from contextlib import suppress
 from typing import Any, NamedTuple
 
+import trio
+
+from trio_extreme.engine.engine import Engine
 from trio_extreme.engine.requests import RequestManager
-from trio_extreme.errors import CheckpointBeyondEnd, FrameTooLarge, ServerError, StreamNotFound
+from trio_extreme.errors import (
+    CheckpointBeyondEnd,
+    ConnectionLost,
+    FrameTooLarge,
+    NotMaster,
+    NotReady,
+    OperationTimedOut,
+    ServerError,
+    StreamNotFound,
+    TrioExtremeError,
+)
 from trio_extreme.model.notices import AheadOfServer
 from trio_extreme.model.values import Credentials, Position
+from trio_extreme.net.reminders import Reminder
 from trio_extreme.operations.base import UNAVAILABLE
 from trio_extreme.operations.reading import MissingOrDeleted, ReadAll
 from trio_extreme.reading.catch_up_position import CatchUpPosition
+
+logger = logging.getLogger("trio_extreme.subscriptions")
+
+_RETRY_DELAY = 0.25
+"""Seconds between two attempts while there is no leader. New events can pass the checkpoint soon after an election."""
+
+_FIRST_RECHECK = 2.0
+_LONGEST_RECHECK = 60.0
+"""Seconds until a leader that could not be asked is tried again. The delay doubles, because each attempt is logged."""
 
 
 class PastEnd(NamedTuple):
@@ -38,39 +65,113 @@ class PastEnd(NamedTuple):
         return error
 
 
-async def compare_with_leader(
-    requests: RequestManager,
-    stream: str,
-    position: CatchUpPosition[Any, Any],
-    credentials: Credentials | None,
-    deadline: float,
-) -> PastEnd | None:
-    """Return a finding if the leader confirms that a position is past its end."""
+class EndCheck:
+    """Compares the checkpoint of one consumer with the leader's end. `insists` turns rule 5 on."""
 
-    async def compare(ask: Callable[[], Awaitable[Any]]) -> PastEnd | None:
+    def __init__(
+        self, engine: Engine, who: str, stream: str, credentials: Credentials | None, *, insists: bool
+    ) -> None:
+        self._engine = engine
+        self._who = who
+        self._stream = stream
+        self._credentials = credentials
+        self._insists = insists
+        self._recheck_delay = _FIRST_RECHECK
+        #: When to call `find` again, on Trio's clock. It is None unless the last result is unknown.
+        self.recheck_at: float | None = None
+
+    @property
+    def is_due(self) -> bool:
+        return self.recheck_at is None or trio.current_time() >= self.recheck_at
+
+    async def find(self, position: CatchUpPosition[Any, Any], deadline: float | None = None) -> PastEnd | None:
+        """Return a finding if the leader confirms that a position is past its end. `deadline` is for the first read."""
+        self.cancel_recheck()
+        if self._insists:
+            return await self._insist(position, deadline)
         try:
-            page = await ask()
+            return await self._ask_own_node(position, deadline)
+        except (ServerError, FrameTooLarge, *UNAVAILABLE):
+            return None  # noqa: ASYNC910 - the call has waited
+
+    def cancel_recheck(self) -> None:
+        self.recheck_at = None
+
+    async def _insist(self, position: CatchUpPosition[Any, Any], deadline: float | None) -> PastEnd | None:
+        reminder = Reminder()
+        has_warned = False
+        while True:
+            try:
+                return await self._ask_any_node(position, deadline)
+            except (NotReady, OperationTimedOut) as error:
+                if reminder.take() or not has_warned:
+                    has_warned = True
+                    msg = "%s has waited %.0f s for a leader, to find out whether its checkpoint is past the end: %s"
+                    logger.warning(msg, self._who, reminder.waited, error)
+            except (ServerError, FrameTooLarge, ConnectionLost) as error:
+                # Waiting would not help. The last event of the log may be too large to be read.
+                self._postpone(str(error))
+                return None  # noqa: ASYNC910 - the call has waited
+            await trio.sleep(_RETRY_DELAY)
+
+    async def _ask_any_node(self, position: CatchUpPosition[Any, Any], deadline: float | None) -> PastEnd | None:
+        with suppress(NotMaster):
+            return await self._ask_own_node(position, deadline)
+        if await self._compare(self._engine.requests, position, require_master=False) is None:
+            return None
+        try:
+            async with self._engine.visit_leader() as requests:
+                return await self._compare(requests, position, awaits_leader=True)
+        except TrioExtremeError as error:
+            failure = error
+        # The leader may have died. Then this node waits for the next one.
+        with suppress(NotMaster):
+            return await self._ask_own_node(position, deadline)
+        remedy = "connect to the leader, or make its advertised address reachable, if necessary with endpoint_map"
+        self._postpone(f"{failure}. The node may only lag. To rule out a restore, {remedy}")
+        return None
+
+    async def _ask_own_node(self, position: CatchUpPosition[Any, Any], deadline: float | None) -> PastEnd | None:
+        requests = self._engine.requests
+        first = await self._compare(requests, position, deadline=deadline)
+        if first is None or await self._has_just_started():
+            return first
+        return await self._compare(requests, position, awaits_leader=True)
+
+    async def _compare(
+        self,
+        requests: RequestManager,
+        position: CatchUpPosition[Any, Any],
+        *,
+        require_master: bool = True,
+        awaits_leader: bool = False,
+        deadline: float | None = None,
+    ) -> PastEnd | None:
+        credentials = self._credentials
+        probe = position.probe()
+        probe.require_master = require_master
+        try:
+            if awaits_leader:
+                page = await requests.ask_leader(probe, self._stream, credentials, requests.deadline())
+            else:
+                page = await requests.call(probe, credentials, deadline=deadline)
         except StreamNotFound as error:
             page = error
         ahead = position.ahead_of(page)
-        if ahead is None or await is_in_hidden_tail(requests, *ahead, credentials, require_master=True):
+        if ahead is None or await is_in_hidden_tail(requests, *ahead, credentials, require_master=require_master):
             return None  # noqa: ASYNC910 - the call has waited
         return PastEnd(AheadOfServer(*ahead), isinstance(page, MissingOrDeleted))  # noqa: ASYNC910 - as above
 
-    try:
-        first = await compare(lambda: requests.call(position.probe(), credentials, deadline=deadline))
-        if first is None or await _has_just_started(requests, stream, credentials):
-            return first
-        return await compare(lambda: requests.ask_leader(position.probe(), stream, credentials, requests.deadline()))
-    except (ServerError, FrameTooLarge, *UNAVAILABLE):
-        # There is no leader, or it does not answer.
-        return None  # noqa: ASYNC910 - the call has waited
+    async def _has_just_started(self) -> bool:
+        requests = self._engine.requests
+        is_silent = not requests.may_elect and await requests.ignores_leader_check(self._stream, self._credentials)
+        # A new connection would explain the silence too.
+        return is_silent and not requests.may_elect  # noqa: ASYNC910 - the caller has waited
 
-
-async def _has_just_started(requests: RequestManager, stream: str, credentials: Credentials | None) -> bool:
-    is_silent = not requests.may_elect and await requests.ignores_leader_check(stream, credentials)
-    # A new connection would explain the silence too.
-    return is_silent and not requests.may_elect  # noqa: ASYNC910 - the caller has waited
+    def _postpone(self, reason: str) -> None:
+        logger.warning("%s continues without knowing whether its checkpoint is past the end: %s", self._who, reason)
+        self.recheck_at = trio.current_time() + self._recheck_delay
+        self._recheck_delay = min(2 * self._recheck_delay, _LONGEST_RECHECK)
 
 
 async def is_in_hidden_tail(

@@ -84,7 +84,7 @@ async def test_the_progress_of_a_filter_can_name_a_hidden_event(autojump_clock, 
             assert await follow(grpc, selected, after=notice.position, on_ahead="raise") == []
 
 
-@pytest.mark.parametrize(("status", "count"), [(Status.UNKNOWN, 1), (Status.UNAVAILABLE, 10_000)])
+@pytest.mark.parametrize(("status", "count"), [(Status.UNKNOWN, 1), (Status.UNAVAILABLE, 100)])
 async def test_a_failing_server_does_not_disprove_a_checkpoint(autojump_clock, status, count, store, seen):
     async def fail(read):
         nonlocal count
