@@ -24,7 +24,7 @@ import trio
 
 from trio_extreme.bridge.calls import Call, current_call
 from trio_extreme.bridge.visits import UserFunction, call_in_turn, current_visit
-from trio_extreme.checkpoints.base import Checkpoints
+from trio_extreme.checkpoints.base import Checkpoints, is_uninstantiated
 from trio_extreme.checkpoints.drivers.framework import FrameworkTransaction, Hook, Tolerated
 from trio_extreme.checkpoints.sql.session import CLEANUP_TIME
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
@@ -281,6 +281,9 @@ class RelayedTransactionalStore(RelayedStore, TransactionalCheckpoints[Any]):
 
 def relay_store(store: Any) -> Any:
     """Return a store for Trio's thread. The library's stores and other objects stay as they are."""
+    if is_uninstantiated(store):
+        # A relay would hide the mistake from `Listener`.
+        return store
     ours = [each for each in type(store).__mro__ if each.__module__.startswith("trio_extreme.")]
     if not hasattr(store, "load") or not {Checkpoints, TransactionalCheckpoints}.issuperset(ours):
         return store

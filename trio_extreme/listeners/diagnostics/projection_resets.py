@@ -53,6 +53,12 @@ class ResetWatch:
         # The number and the origin of the furthest link.
         self._number = -1
         self._origin: _Origin | None = None
+        # The event number up to which changes were reported.
+        self._reported = -1
+
+    def has_reported(self, number: int) -> bool:
+        """Return whether a report covers the gap before an event. A reset hides links, and then writes them again."""
+        return number <= self._reported
 
     async def check(self, events: Sequence[Any], after: Any) -> None:
         """Look at the events that follow a checkpoint, before they are handled."""
@@ -79,6 +85,7 @@ class ResetWatch:
                 f"the projection that writes {self._source.stream!r} was {change}, so {self._who} gets its events "
                 f"again. {_REMEDY}"
             )
+            self._reported = number
             logger.error("%s", error)
             self._on_reset(error)
 
@@ -98,10 +105,13 @@ class ResetWatch:
                 change = "deleted and created again"
             is_checked = True
         if is_suspect:
+            self._reported = first.checkpoint
+            gap = f". If not, it skips the hidden links {checkpoint + 1} to {first.checkpoint - 1}"
+            remedy = _REMEDY + gap if first.checkpoint > checkpoint + 1 else _REMEDY
             logger.warning(
                 "the projection that writes %r may have been %s since %s stored its checkpoint, because link %d "
                 "cannot be read and the next one follows a %s. If so, it gets its events again. %s",
-                *(source.stream, change, self._who, checkpoint, "reset" if change == "reset" else "deletion", _REMEDY),
+                *(source.stream, change, self._who, checkpoint, "reset" if change == "reset" else "deletion", remedy),
             )
         elif not is_checked:
             logger.warning(

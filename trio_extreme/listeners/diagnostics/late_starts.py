@@ -1,0 +1,25 @@
+"""Warns if a rebuild or a new version fills an empty read model from a `start` that omits earlier events.
+
+That happens to a program that has passed the position of its previous consumer as `start`.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from trio_extreme.listeners.runs.source import Source
+from trio_extreme.model.values import END
+from trio_extreme.model.warning_codes import with_code
+
+logger = logging.getLogger("trio_extreme.listeners")
+
+
+def warn_of_late_start(subject: str, source: Source) -> None:
+    """Log a WARNING unless `start` is the beginning. `subject` names the rebuild or the version."""
+    if source.start is END or source.rebuilt != source.beginning:
+        logger.warning(
+            "%s begins at start=%s, so its read model lacks all earlier events of %r. If it needs them, and its "
+            "handler has no side effects, remove start= and call rebuild()",
+            *(subject, "END" if source.start is END else source.start, source.stream),
+            extra=with_code("late-start"),
+        )
