@@ -68,6 +68,29 @@ def test_a_slow_stop_is_awaited_on_all_nodes_at_once(url):
     assert "waiting for an answer from" in result.err
 
 
+@pytest.mark.parametrize(("version", "url"), [("5.0", TCP), ("23.10", TCP), ("23.10", GRPC), ("26.1", GRPC)])
+@pytest.mark.parametrize("seconds", [0, 100])
+def test_a_stop_whose_answer_is_lost_is_repeated(version, url, seconds):
+    scene = Scene(version, 1, before=begin)
+    with switched_on(version, loses_answer_to_stop=True, stops_scavenges_after=seconds):
+        result = simulate(scene, "scavenge --stop --url", url, seconds=seconds + 40)
+    assert result.values("id", "result") == [(control(scene.leader).id, "stopped")]
+    assert results(scene) == ["Stopped"]
+
+
+def test_a_stopped_scavenge_that_the_node_never_names_is_reported_as_the_current_one():
+    with switched_on("23.10", loses_answer_to_stop=True, names_running_scavenge=False):
+        result = simulate(Scene("23.10", 1, before=begin), "scavenge --stop --url", TCP, seconds=10)
+    assert result.values("id", "result") == [("current", "stopped")]
+
+
+@protocols
+def test_a_scavenge_that_does_not_stop_fails_the_command_after_ten_minutes(url):
+    with switched_on("23.10", stops_scavenges_after=10_000):
+        result = simulate(Scene("23.10", 1, before=begin), "scavenge --stop --url", url, seconds=610)
+    assert (result.code, result.out) == (1, "")
+
+
 @protocols
 def test_a_node_that_is_down_fails_the_command_after_the_others_are_stopped(url):
     async def before(scene):

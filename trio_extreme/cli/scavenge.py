@@ -9,7 +9,7 @@ from random import Random
 import click
 import trio
 
-from trio_extreme.admin.scavenges import stop_scavenge
+from trio_extreme.admin.scavenges import CURRENT, stop_scavenge
 from trio_extreme.cli.moving.scavenge_status import Pages
 from trio_extreme.cli.moving.scavenging import NODE_TIMEOUT, ScavengeStopped, scavenge_node
 from trio_extreme.cli.shared.closed_pipe import ClosedPipe
@@ -51,8 +51,8 @@ _EPILOG = """\
 
 There is one JSON line for each node that has finished. Its keys: node, id (of the
 node's last scavenge, or null if the server reports no id), space_saved (in bytes,
-can be negative). With --stop, the keys are node, id (null if no scavenge was running)
-and result ("stopped" or "unchanged").
+can be negative). With --stop, the keys are node, id (null if no scavenge was running,
+"current" if the node did not name it) and result ("stopped" or "unchanged").
 """
 
 
@@ -178,9 +178,13 @@ async def _stop_node(node: Target) -> str | None:
 
 
 async def _report_stop(node: Target, id: str | None) -> None:
-    outcome = f"scavenge {id} was stopped" if id else "no scavenge was running"
+    outcome = f"{_describe(id)} was stopped" if id else "no scavenge was running"
     keys = {"node": node.address, "id": id, "result": "stopped" if id else "unchanged"}
     await report_change(keys, f"{node.address}: {outcome}")
+
+
+def _describe(id: str) -> str:
+    return "the running scavenge" if id == CURRENT else f"scavenge {id}"
 
 
 async def _find_head(cluster: Target, members: list[Member]) -> Position | None:

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from uuid import UUID
 
 import trio
@@ -48,6 +49,8 @@ class _Run:
     request: Request | None
     #: None until it has its point.
     scavenge: Scavenge | None = None
+    #: When it obeys the first request to stop, on Trio's clock.
+    stops_at: float = inf
 
 
 class Scavenging:
@@ -85,13 +88,22 @@ class Scavenging:
         running_id = self.id
         if run is None or not (id == running_id or (id == "current" and version.stops_current_scavenge)):
             return None
+        run.stops_at = min(run.stops_at, trio.current_time() + version.stops_scavenges_after)
         try:
-            await trio.sleep(version.stops_scavenges_after)
+            await trio.sleep_until(run.stops_at)
         finally:
             # The scavenge also stops if the client has left.
-            if run is self._running:
-                self.stop()
+            if (remaining := run.stops_at - trio.current_time()) > 0:
+                self._after(remaining, partial(self._stop_run, run))
+            else:
+                self._stop_run(run)
+        if version.loses_answer_to_stop:
+            await trio.sleep_forever()
         return running_id
+
+    def _stop_run(self, run: _Run) -> None:
+        if run is self._running:
+            self.stop()
 
     def interrupt(self) -> None:
         """Abandon the running scavenge, like a killed server. That is reported once the node is back."""

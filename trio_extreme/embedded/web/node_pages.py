@@ -12,6 +12,8 @@ from functools import partial
 from typing import Any, NamedTuple, Protocol
 from xml.sax.saxutils import escape
 
+import trio
+
 from trio_extreme.embedded.cluster.gossip import Endpoints, Member, encode_gossip, encode_time
 from trio_extreme.embedded.cluster.states import State
 from trio_extreme.embedded.requests.acl import ADMINS, OPERATORS
@@ -32,6 +34,8 @@ from trio_extreme.embedded.web.http import (
 )
 from trio_extreme.net.http import Response
 
+_REQUEST_TIMEOUT = 10.0
+"""Seconds after which the web interface gives up a request."""
 _PING = "Ping request successfully handled"
 
 
@@ -145,7 +149,12 @@ class NodePages:
 
     async def _stop_scavenge(self, id: str) -> Response:
         scavenging = self._service.scavenging
-        if stopped := await scavenging.stop_by_id(id):
+        stopped = None
+        with trio.move_on_after(_REQUEST_TIMEOUT) as waiting:
+            stopped = await scavenging.stop_by_id(id)
+        if waiting.cancelled_caught:
+            return self._web.empty(408)
+        if stopped:
             return as_json(stopped)
         if scavenging.is_running and self._version.names_running_scavenge:
             return as_json(scavenging.id, status=404)
