@@ -178,11 +178,12 @@ async def test_a_redirect_to_a_dead_leader_is_waited_out(nursery):
         assert await admin.groups() == []
 
 
-async def test_the_watch_after_a_change_waits_no_longer_than_it_was_told(nursery):
+async def test_the_watch_after_a_change_waits_no_longer_than_it_was_told(nursery, caplog):
     server = WebServer(nursery, Response(201), *[Response(500)] * 20)
     async with open_admin(SINGLE, connect=server.connect) as admin:
         await admin.create_projection("p", "fromAll()", watch=0.5)
     assert trio.current_time() == 0.5
+    assert caplog.text.count("it is unknown whether projection 'p' has faulted") == 1
 
 
 async def test_the_end_of_the_block_ends_the_waiting(nursery):

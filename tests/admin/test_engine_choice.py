@@ -10,6 +10,7 @@ from tests.copying.projecting import query
 from tests.support.web_server import WebServer, told
 from trio_extreme import (
     ConnectionLost,
+    Credentials,
     InvalidArgument,
     ServerError,
     Settings,
@@ -53,6 +54,17 @@ async def test_the_engine_is_stored_and_cannot_change(protocol, engine, other):
         assert (await engines(conn, "p"), await engines(conn, "q")) == ([engine, engine], [other])
         await admin.disable_projection("p")
         assert await admin.ensure_projection("p", QUERY + ";", engine=engine) == "unchanged"
+
+
+@protocols
+async def test_an_operator_who_may_not_read_the_definition_is_told_that_engine_2_cannot_be_reset(protocol):
+    operator = Credentials("ops", "changeit")
+    async with opened(protocol) as (_, admin):
+        await admin.create_projection("one", QUERY, engine=1)
+        await admin.create_projection("two", QUERY, engine=2)
+        await admin.reset_projection("one", credentials=operator)
+        with pytest.raises(InvalidArgument, match="has engine 2"):
+            await admin.reset_projection("two", credentials=operator)
 
 
 @protocols
