@@ -4,7 +4,7 @@
 for a connection, and also serves to read the target. `backup.py` implements it for a backup.
 
 Rule 1: a stream shows only the events that a reader would get, and links are never resolved.
-Rule 2: a read from a server is retried until the server responds.
+Rule 2: a read from a server is retried until the server responds, unless the connection cannot reach a required leader.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import trio
 
 from trio_extreme.admin.admin import Admin, open_admin
 from trio_extreme.client.connection import Connection
-from trio_extreme.copying.calls import logger, read_events, retry
+from trio_extreme.copying.calls import collect, logger, retry, retry_on_leader
 from trio_extreme.copying.reading.unreadable_streams import open_unreadable
 from trio_extreme.copying.state.record import Mark
 from trio_extreme.errors import BadRequest, EventNotFound, InvalidArgument, ServerError, StreamDeleted, StreamNotFound
@@ -192,7 +192,9 @@ class Server(Source):
 
     async def read(self, stream: str, start: int | None, count: int, *, backwards: bool = False) -> Sequence[Event]:
         read = partial(
-            read_events,
+            retry_on_leader,
+            self.conn,
+            collect,
             self.conn.read_stream,
             stream,
             start=start,
@@ -226,20 +228,24 @@ class Server(Source):
                         break
             return events
 
-        return await retry(read)
+        return await retry_on_leader(self.conn, read)
 
     async def event_at(self, position: Position | None) -> LogEvent | None:
-        found = await read_events(self.conn.read_all, start=position, count=1, require_master=self._on_leader)
-        return found[0] if found and position in (None, found[0].position) else None
+        found = await self._read_one(position, backwards=False)
+        return found if found is not None and position in (None, found.position) else None
 
     async def last_in_log(self) -> LogEvent | None:
-        found = await read_events(self.conn.read_all, backwards=True, count=1, require_master=self._on_leader)
+        return await self._read_one(None, backwards=True)
+
+    async def _read_one(self, start: Position | None, *, backwards: bool) -> LogEvent | None:
+        read = partial(self.conn.read_all, start=start, backwards=backwards, count=1, require_master=self._on_leader)
+        found = await retry_on_leader(self.conn, collect, read)
         return found[0] if found else None
 
     async def last_event(self, stream: str) -> Event | None:
-        read = partial(retry, self.conn.read_event, stream, END, resolve_links=False, require_master=self._on_leader)
+        read = partial(self.conn.read_event, stream, END, resolve_links=False, require_master=self._on_leader)
         try:
-            return await self._settled(stream, read)  # pyright: ignore[reportArgumentType]
+            return await self._settled(stream, lambda: retry_on_leader(self.conn, read))
         except EventNotFound:
             return None
         except ServerError as error:
@@ -247,7 +253,7 @@ class Server(Source):
         return next(iter(await unreadable.read(None, 1, backwards=True)), None)
 
     async def last_number(self, stream: str) -> int | None:
-        read = partial(retry, self.conn.last_number, stream, require_master=self._on_leader)
+        read = partial(retry_on_leader, self.conn, self.conn.last_number, stream, require_master=self._on_leader)
         try:
             return await self._settled(stream, read)  # pyright: ignore[reportArgumentType]
         except (StreamDeleted, InvalidArgument):

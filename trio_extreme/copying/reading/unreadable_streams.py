@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from trio_extreme.client.connection import Connection
-from trio_extreme.copying.calls import retry
+from trio_extreme.copying.calls import retry_on_leader
 from trio_extreme.errors import ServerError
 from trio_extreme.model.events import Event
 from trio_extreme.model.filters import Filter
@@ -29,7 +29,7 @@ class UnreadableStream:
     async def last_number(self) -> int | None:
         if self.metadata.truncate_before in (MAX_NUMBER, MAX_NARROW_NUMBER):
             return None
-        found = await retry(self._search, range(MAX_NUMBER), 1, backwards=True)
+        found = await retry_on_leader(self.conn, self._search, range(MAX_NUMBER), 1, backwards=True)
         return found[0].number if found else None
 
     async def read(self, start: int | None, count: int, *, backwards: bool = False) -> list[Event]:
@@ -42,7 +42,9 @@ class UnreadableStream:
         elif start is not None:
             first = max(first, start)
         numbers = range(first, last + 1)
-        return await retry(self._search, numbers, min(count, len(numbers)), backwards=backwards) if numbers else []
+        if not numbers:
+            return []
+        return await retry_on_leader(self.conn, self._search, numbers, min(count, len(numbers)), backwards=backwards)
 
     async def _search(self, numbers: range, count: int, *, backwards: bool) -> list[Event]:
         found: list[Event] = []
@@ -61,7 +63,7 @@ async def open_unreadable(
 ) -> UnreadableStream:
     """Return the stream whose read has failed with `error`. Raises that error if `$maxAge` is not its cause."""
     if type(error) is ServerError and not is_metastream(stream):
-        metadata = await retry(conn.get_metadata, stream, require_master=require_master)
+        metadata = await retry_on_leader(conn, conn.get_metadata, stream, require_master=require_master)
         if metadata.max_age is not None and metadata.max_age.total_seconds() > MAX_AGE_SECONDS:
             return UnreadableStream(conn, stream, metadata, require_master)
     raise error

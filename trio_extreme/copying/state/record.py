@@ -8,11 +8,12 @@ and the `selection`.
 from __future__ import annotations
 
 from dataclasses import asdict, dataclass, field
+from functools import partial
 from typing import Any, Literal, NamedTuple, Self
 from uuid import uuid4
 
 from trio_extreme.client.connection import Connection
-from trio_extreme.copying.calls import read_events, retry
+from trio_extreme.copying.calls import collect, retry, retry_on_leader
 from trio_extreme.errors import CopyStopped, InvalidArgument, WrongExpectedVersion
 from trio_extreme.model.events import Event, LogEvent, NewEvent
 from trio_extreme.model.values import NO_STREAM, Position
@@ -106,14 +107,14 @@ class Record:
 
     async def load(self) -> Self:
         """Read the record. Raises `CopyStopped` if it is damaged, or from a later release."""
-        events = await read_events(
-            self._conn.read_stream, PROGRESS, backwards=True, missing_ok=True, require_master=self._require_master
-        )
+        conn = self._conn
+        read = partial(conn.read_stream, PROGRESS, backwards=True, missing_ok=True, require_master=self._require_master)
+        events = await retry_on_leader(conn, collect, read)
         self.version = events[0].number if events else NO_STREAM
         if events:
             self.is_format_1 = events[0].type == _FORMAT_1_TYPE
         else:
-            metadata = await retry(self._conn.get_metadata, PROGRESS, require_master=self._require_master)
+            metadata = await retry_on_leader(conn, conn.get_metadata, PROGRESS, require_master=self._require_master)
             self.is_format_1 = metadata.max_count == _KEPT_IN_FORMAT_1
         try:
             self.entries = _parse_format_1(events) if self.is_format_1 or not events else _parse(events[0])

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -91,10 +91,21 @@ class Definitions:
     are_off: bool
 
 
-async def read_definitions(side: Source) -> Definitions:
-    """Return all projections of a side. Raises `AccessDenied`."""
-    listed = await _ask_server(side)
-    names = {*await read_registry(side), *STANDARD, *(listed or ())}
+async def read_both_definitions(pair: Pair, notice: Callable[[str], object]) -> tuple[Definitions, Definitions]:
+    """Return all projections of the source, and those of the target. Raises `AccessDenied`."""
+    originals = await _read_definitions(pair.source, "source", notice)
+    copies = await _read_definitions(pair.target, "target", notice)
+    return originals, copies
+
+
+async def _read_definitions(side: Source, role: str, notice: Callable[[str], object]) -> Definitions:
+    registered = await read_registry(side)
+    try:
+        listed = await _ask_server(side)
+    except TrioExtremeError as error:
+        listed = None
+        notice(f"projections are not fully compared, because it is unknown which ones run on the {role}: {error}")
+    names = {*registered, *STANDARD, *(listed or ())}
     if isinstance(side, Backup):
         names.update(stream.removeprefix(DEFINITIONS) for stream in side.streams(DEFINITIONS))
     found = [
@@ -126,7 +137,7 @@ async def _read_definition(
 
 
 async def _ask_server(side: Source) -> dict[str, ProjectionDetails] | None:
-    """Return the projections that a side lists, or None if it cannot be asked."""
+    """Return the projections that a side lists, or None for a backup."""
     if not isinstance(side, Server):
         return None
     try:
@@ -134,8 +145,6 @@ async def _ask_server(side: Source) -> dict[str, ProjectionDetails] | None:
             return {one.name: one for one in await admin.projections()}
     except ProjectionsNotRunning:
         return {}
-    except TrioExtremeError:
-        return None
 
 
 def compare_definitions(pair: Pair, originals: Definitions, copies: Definitions) -> list[Mismatch[Definition]]:

@@ -50,7 +50,7 @@ class Admission:
         if isinstance(source, Backup) and not self.renumber:
             await self._refuse_endless_placeholders(source)
         while True:
-            pair = await find_pair(source, target)
+            pair = await find_pair(source, target, self.notice)
             if await is_same_server(pair.source, pair.target):
                 raise CopyStopped(f"{SAME_SERVER}; check their addresses", PROGRESS)
             version = pair.record.version
