@@ -11,7 +11,7 @@ import trio
 
 from trio_extreme.checkpoints.drivers.callers import until_loop_runs
 from trio_extreme.checkpoints.sql.driver_session import DriverSession
-from trio_extreme.checkpoints.sql.errors import NO_PRIVILEGE
+from trio_extreme.checkpoints.sql.postgres.stalls import AS_LOGIN, try_to_end
 
 logger = logging.getLogger("trio_extreme.listeners")
 
@@ -30,7 +30,8 @@ _TRY = f"""
         SELECT CASE WHEN state_change IS NULL THEN 'untracked'
             ELSE concat_ws(' ', pid, state_change, bytes_processed) END
         FROM pg_locks JOIN pg_stat_activity USING (pid) LEFT JOIN pg_stat_progress_copy USING (pid, datname)
-        WHERE {_GRANTED} AND {_KEY} = %s AND wait_event_type = 'Client' ORDER BY state_change LIMIT 1
+        WHERE {AS_LOGIN} AND {_GRANTED} AND {_KEY} = %s AND wait_event_type = 'Client'
+        ORDER BY state_change LIMIT 1
     ) END
 """  # noqa: S608 - constants
 
@@ -40,8 +41,8 @@ OF_HOLDERS = f"""
 """  # noqa: S608 - constants
 """Selects from all locks of the sessions that hold one of two."""
 
-_TERMINATE = "SELECT pg_terminate_backend(CAST(%s AS integer))"
-_IF_STILL_IN = " WHERE EXISTS (SELECT FROM pg_locks WHERE virtualtransaction = %s)"
+_TERMINATE = f"SELECT pg_terminate_backend(CAST(%s AS integer)) WHERE {AS_LOGIN}"
+_IF_STILL_IN = " AND EXISTS (SELECT FROM pg_locks WHERE virtualtransaction = %s)"
 
 
 def lock_key(text: str) -> int:
@@ -58,7 +59,7 @@ class AdvisoryLocks:
         self._reports: dict[int, tuple[object, float]] = {}
 
     async def try_take(self, key: int, *, shared: bool = False) -> bool:
-        """Take a lock if it is free. End the session of a holder that is frozen."""
+        """Take a lock if it is free. End the session of a holder that is frozen. Call this outside a transaction."""
         await until_loop_runs()
         connection = self._session.connection
         ((report,),) = await self._session.query(_TRY.format("_shared" * shared), key, key)
@@ -74,7 +75,7 @@ class AdvisoryLocks:
         if report is None or report != before:
             self._reports[key] = report, now
         elif now - since > connection.database.timeout:
-            await self._session.try_statement(NO_PRIVILEGE, _TERMINATE, int(report.split()[0]))
+            await self._session.run_own(try_to_end, connection, _TERMINATE, int(report.split()[0]))
         return False
 
     def _warn_of_tracking(self) -> None:
@@ -96,5 +97,5 @@ class AdvisoryLocks:
         return await self._session.query(OF_HOLDERS.format("key, pid, virtualtransaction"), one, other)
 
     async def terminate(self, pid: int, transaction: str) -> None:
-        """End another session if it is still in this transaction, unless it belongs to another role."""
-        await self._session.try_statement(NO_PRIVILEGE, _TERMINATE + _IF_STILL_IN, pid, transaction)
+        """End another session if it is still in this transaction. Warn once if the server refuses."""
+        await self._session.run_own(try_to_end, self._session.connection, _TERMINATE + _IF_STILL_IN, pid, transaction)
