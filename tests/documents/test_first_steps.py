@@ -1,5 +1,6 @@
 """Follows the README and the tutorial in a clone, with only the packages that they tell the reader to install."""
 
+import os
 import re
 import shlex
 import shutil
@@ -66,6 +67,16 @@ def test_the_first_test_passes(clone):
     (test,) = [block for block in blocks(README, "python") if "def test_" in block]
     (clone / "test_people.py").write_text(test, "utf-8")
     assert " 1 passed in " in run_as_reader(clone, README, "-m", "pytest", "test_people.py")
+
+
+def test_the_programs_of_the_tutorial_pass_mypy(tmp_path):
+    pytest.importorskip("mypy", reason="it is in the extra `check`")
+    for name, source in zip(["shop.py", "report.py"], blocks(read_page("tutorial"), "python"), strict=False):
+        (tmp_path / name).write_text(source, "utf-8")
+    command = [sys.executable, "-m", "mypy", "--follow-imports=silent", "report.py"]
+    environment = os.environ | {"PYTHONPATH": str(ROOT)}
+    ended = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+    assert ended.returncode == 0, ended.stdout
 
 
 def test_the_tests_of_the_tutorial_pass(clone):
