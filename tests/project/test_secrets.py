@@ -12,6 +12,7 @@ from tests.engine.test_discovery import HOSTILE, Names, Web, answer, gossip, ref
 from tests.engine.test_nodes import not_master, refuse
 from tests.net.test_tls import CA, STRANGER, client, listening, server
 from tests.support.peer import Network, Peer
+from tests.support.reports import leaks
 from trio_extreme import Credentials, NewEvent, Settings, TrioExtremeError, open_admin, open_connection
 from trio_extreme.embedded import open_node
 from trio_extreme.wire.commands import Command
@@ -29,6 +30,7 @@ class Record:
     def __init__(self):
         self.texts: list[str] = []
         self.failures = 0
+        self.leaks: list[str] = []
 
     def add(self, *things):
         for thing in things:
@@ -42,6 +44,7 @@ class Record:
             self.failures += 1
             self.add(error, vars(error), *error.args, *getattr(error, "attempts", ()))
             self.texts += traceback.format_exception(error)
+            self.leaks += leaks(error, MARKS)
 
 
 @pytest.fixture
@@ -52,6 +55,7 @@ def record(caplog):
     # Not `caplog.text`, which at this point has only what was logged during the teardown.
     printed = "\n".join([*found.texts, *map(caplog.handler.format, caplog.get_records("call"))])
     assert [mark for mark in MARKS if mark in printed] == []
+    assert found.leaks == []
     assert found.failures
 
 

@@ -12,6 +12,7 @@ from trio_extreme.admin.details import ProjectionDetails, UserDetails
 from trio_extreme.admin.sending import Sender
 from trio_extreme.client.connection import check_opening
 from trio_extreme.model.groups import GroupDetails, GroupSummary
+from trio_extreme.model.secrets import hide, reveal
 from trio_extreme.model.settings import Settings
 from trio_extreme.model.values import Credentials, as_str
 from trio_extreme.net.transport import Connect, connect_tcp
@@ -37,6 +38,7 @@ async def open_admin(settings: Settings | str, *, connect: Connect | None = None
     `connect` replaces the network in tests, as it does for `open_connection`. The `connect` of an embedded node also
     reaches that node's web interface.
     """
+    settings = hide(settings)
     async with closing(Admin(check_opening(settings), connect or connect_tcp)) as admin:
         yield admin
 
@@ -115,7 +117,8 @@ class Admin:
         If the user already exists with the same password, nothing changes. If the user exists with a different
         password, this raises `UserExists`.
         """
-        await self._sender.send(users.create(as_str(login), as_str(password), as_str(full_name), groups), credentials)
+        password = hide(password)
+        await self._sender.send(users.create(as_str(login), password, as_str(full_name), groups), credentials)
 
     async def update_user(
         self, login: str, *, full_name: str, groups: Iterable[str], credentials: Credentials | None = None
@@ -137,16 +140,18 @@ class Admin:
 
     async def reset_password(self, login: str, password: str, *, credentials: Credentials | None = None) -> None:
         """Set a user's password as an admin. The current password is not needed. Raises `UserNotFound`."""
-        await self._sender.send(users.reset_password(as_str(login), as_str(password)), credentials)
+        password = hide(password)
+        await self._sender.send(users.reset_password(as_str(login), password), credentials)
 
     async def change_password(self, login: str, *, current: str, new: str) -> None:
         """Change a user's password, authenticating as that user with the `current` password.
 
         Raises `UserNotFound`. Raises `NotAuthenticated` if `current` is wrong or the user is disabled.
         """
-        await self._sender.send(
-            users.change_password(as_str(login), as_str(current), as_str(new)), Credentials(login, current)
-        )
+        current = hide(current)
+        new = hide(new)
+        operation = users.change_password(as_str(login), current, new)
+        await self._sender.send(operation, Credentials(login, reveal(current)))
 
     # --- projections
 

@@ -17,6 +17,7 @@ from trio_extreme.errors import (
     OutcomeUnknown,
     TrioExtremeError,
 )
+from trio_extreme.model.secrets import Secret
 from trio_extreme.model.settings import Settings
 from trio_extreme.model.values import Credentials, as_str, check_credentials
 from trio_extreme.net.http import authorization
@@ -44,8 +45,8 @@ class Call:
         self.may_have_changed = False
         #: Texts that no error may show.
         self.secrets: tuple[str, ...] = ()
-        #: The header with the credentials, if there are any.
-        self.authorization: dict[str, str] = {}
+        #: The gRPC header with the credentials, if there are any.
+        self.authorization: dict[str, Secret[str]] = {}
         #: The errors of this attempt that changed nothing, and may pass once there is a leader.
         self.temporary: list[TrioExtremeError] = []
         #: When this attempt first failed as a stopping server fails calls; infinite if it has not.
@@ -65,7 +66,7 @@ class Call:
                 raise InvalidArgument(f"username: {as_str(user.login)!r} contains a colon, which HTTP cannot express")
             header = authorization(user)
             self.secrets = (header.partition(" ")[2], user.password)
-            self.authorization = {"authorization": header}
+            self.authorization = {"authorization": Secret(header)}
 
     async def connect(self, node: Settings, address: Address | None = None) -> trio.abc.Stream:
         """Open a stream to a node, or with its settings to `address`. Raises `ConnectFailed`."""

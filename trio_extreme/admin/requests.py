@@ -9,6 +9,7 @@ import json
 from collections.abc import Iterable, Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from enum import Enum, auto
+from typing import TypeAlias
 from urllib.parse import quote
 
 from trio_extreme.admin.details import UnnamedGroup
@@ -26,7 +27,11 @@ from trio_extreme.errors import (
     UserNotFound,
     refuse,
 )
+from trio_extreme.model.secrets import Secret, clears_locals, reveal
 from trio_extreme.model.values import Credentials, utf8_size
+
+Password: TypeAlias = str | Secret[str]
+"""A public argument after `hide`. It is always a `Secret`, but keeps its declared type."""
 
 _SHOWN = 200
 """How many characters of a server's text an error shows."""
@@ -65,7 +70,7 @@ class AdminRequest:
     method: str
     #: The escaped path with its query.
     target: str
-    #: The JSON or the text to send.
+    #: The JSON or the text to send. A password is a `Secret`.
     body: Mapping[str, object] | str | None = field(default=None, repr=False)
     _: KW_ONLY
     #: The names of the user, projection or group that it is about.
@@ -84,7 +89,7 @@ class AdminRequest:
         """The bytes of `body`."""
         if self.body is None:
             return b""
-        return (self.body if isinstance(self.body, str) else json.dumps(self.body)).encode()
+        return (self.body if isinstance(self.body, str) else json.dumps(self.body, default=reveal)).encode()
 
     def error_for(self, refusal: Refusal, status: str, text: str, secrets: tuple[str, ...]) -> TrioExtremeError:
         """Return the error for a refusal. `status` and `text` are the server's own."""
@@ -96,7 +101,7 @@ class AdminRequest:
             return NotReady(f"{self.action}: another replay of the group is still running; try again later")
         members = self.body if isinstance(self.body, Mapping) else {}
         # A server may repeat passwords. The longest first, because one secret may contain another.
-        passwords = [str(value) for name, value in members.items() if "password" in name.lower()]
+        passwords = [value.value for value in members.values() if isinstance(value, Secret)]
         for secret in sorted(filter(None, (*secrets, *passwords)), key=len, reverse=True):
             text = text.replace(secret, "…").replace(json.dumps(secret)[1:-1], "…")
         text = " ".join("".join(character if character.isprintable() else " " for character in text).split())
@@ -133,10 +138,11 @@ def about_user(
     return AdminRequest(f"{doing} user {login!r}", method, target, body, names=(login,), if_missing=UserNotFound(login))
 
 
-def check_password(argument: str, login: str, password: str) -> None:
+@clears_locals
+def check_password(argument: str, login: str, password: Password) -> None:
     """Refuse a password that does not fit the protocol, because nobody could log in with it. Servers accept it here."""
-    utf8_size(argument, password)
-    Credentials(login, password)
+    utf8_size(argument, reveal(password))
+    Credentials(login, reveal(password))
 
 
 def user_profile(full_name: str, groups: Iterable[str]) -> dict[str, object]:

@@ -12,7 +12,7 @@ from trio_extreme.admin.details import UserDetails, read_group_names
 from trio_extreme.admin.grpc import FAILURES, Grpc, NotOverGrpc, Unexplained
 from trio_extreme.admin.http import Web
 from trio_extreme.admin.operation import Operation, change, watching_silence
-from trio_extreme.admin.requests import AdminRequest, about_user, check_password, escape, user_profile
+from trio_extreme.admin.requests import AdminRequest, Password, about_user, check_password, escape, user_profile
 from trio_extreme.errors import AccessDenied, InvalidArgument, OperationTimedOut, UserExists, UserNotFound
 from trio_extreme.grpc.refusals import fits_in_trailer
 
@@ -59,7 +59,7 @@ def look_up(login: str) -> Operation[UserDetails]:
     return Operation(request, over_http, over_grpc)
 
 
-def create(login: str, password: str, full_name: str, groups: Iterable[str]) -> Operation[None]:
+def create(login: str, password: Password, full_name: str, groups: Iterable[str]) -> Operation[None]:
     escape("login", login)  # other requests have the name in their path
     check_password("password", login, password)
     profile = user_profile(full_name, groups)
@@ -87,14 +87,14 @@ def delete(login: str) -> Operation[None]:
     return _change(about_user("deleting", login, "DELETE"), "Delete", login)
 
 
-def reset_password(login: str, password: str) -> Operation[None]:
+def reset_password(login: str, password: Password) -> Operation[None]:
     check_password("password", login, password)
     body = {"newPassword": password}
     request = about_user("resetting the password of", login, "POST", "/command/reset-password", body)
     return _change(request, "ResetPassword", login, new_password=password)
 
 
-def change_password(login: str, current: str, new: str) -> Operation[None]:
+def change_password(login: str, current: Password, new: Password) -> Operation[None]:
     check_password("current", login, current)
     check_password("new", login, new)
     body = {"currentPassword": current, "newPassword": new}

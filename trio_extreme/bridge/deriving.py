@@ -17,7 +17,9 @@ from functools import update_wrapper
 from types import FunctionType
 from typing import Any
 
+from trio_extreme.bridge.threading_rules import PASSWORD_NAMES, WITH_PASSWORDS
 from trio_extreme.bridge.wrappers import OnConnection, Wrapper
+from trio_extreme.model.secrets import hide
 
 INTERNAL = {"end", "next_list", "next_list_with_notices", "next_with_notices"}
 """Members that are for the library itself, although their names have no underscore."""
@@ -93,14 +95,23 @@ def _method(name: str, original: Callable[..., Any], own: Any, *, is_blocking: b
         return wrapper._call_plain(name, args, options)  # noqa: SLF001 - as above
 
     async def awaited(wrapper: Wrapper, /, *args: Any, **options: Any) -> Any:
+        if name in WITH_PASSWORDS:
+            args, options = _hide_passwords(args, options)
         return await (own(wrapper, *args, **options) if own else wrapper._call_async(name, args, options))  # noqa: SLF001
 
     def blocking(wrapper: Wrapper, /, *args: Any, **options: Any) -> Any:
+        if name in WITH_PASSWORDS:
+            args, options = _hide_passwords(args, options)
         return wrapper._call.complete(awaited(wrapper, *args, **options))  # noqa: SLF001 - as above
 
     if not inspect.iscoroutinefunction(original):
         return _copy_function(own) if own else plain
     return blocking if is_blocking else awaited
+
+
+def _hide_passwords(args: tuple[Any, ...], options: dict[str, Any]) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    hidden = {name: hide(value) for name, value in options.items() if name in PASSWORD_NAMES}
+    return (*args[:1], *map(hide, args[1:])), options | hidden
 
 
 def _copy_function(function: FunctionType) -> FunctionType:

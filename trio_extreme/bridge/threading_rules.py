@@ -73,6 +73,11 @@ PARAMETERS: dict[str, dict[str, Parameter]] = {
     "PostgresTransaction.run": {"function": Parameter.STAYS_IN_TRIO},
 }
 
+WITH_PASSWORDS = {"create_user", "reset_password", "change_password"}
+"""Methods whose positional arguments after the login are passwords, as are those in `PASSWORD_NAMES`."""
+
+PASSWORD_NAMES = {"password", "current", "new"}
+
 POSTED = {"cancel", "resume", "stop"}
 """Plain methods that are sent to Trio's thread without waiting, so that a signal handler can call them."""
 

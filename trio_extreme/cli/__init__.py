@@ -7,10 +7,13 @@ from collections.abc import Sequence
 from typing import NoReturn
 
 from trio_extreme.model.extras import is_installed
+from trio_extreme.model.secrets import clears_locals
 
 _EXTRA = ("click", "rich")
 
 
+# Any word of a command line may have a password, and click keeps the words in many variables.
+@clears_locals
 def main(arguments: Sequence[str] | None = None) -> NoReturn:
     """Run the command line and exit. The arguments are those of the process unless given."""
     try:

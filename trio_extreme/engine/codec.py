@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from dataclasses import dataclass
+from typing import Any, TypeAlias, TypeVar
 
 from trio_extreme.errors import ProtocolError
 from trio_extreme.model.events import Positioned
@@ -22,8 +23,12 @@ Answer: TypeAlias = tuple[Any, Any]
 """An answer as a session delivers it. Only its codec looks inside."""
 
 
-class EncodedCredentials(NamedTuple):
-    """Credentials as a transport sends them. `login` is empty for a token, and both are for nobody."""
+@dataclass(frozen=True, slots=True)
+class EncodedCredentials:
+    """Credentials as a transport sends them. `login` is empty for a token, and both are for nobody.
+
+    It is not a named tuple, because error reports show the items of a tuple instead of its `repr`.
+    """
 
     login: str
     data: bytes

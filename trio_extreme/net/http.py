@@ -19,6 +19,7 @@ import h11
 import trio
 
 from trio_extreme.errors import ConnectionLost, InvalidArgument, ProtocolError, ServerError
+from trio_extreme.model.secrets import clearing_locals
 from trio_extreme.model.values import Credentials, as_str
 
 Headers: TypeAlias = tuple[tuple[str, str], ...]
@@ -55,6 +56,8 @@ class Request:
     target: str
     headers: Headers = ()
     body: bytes = b""
+    #: The credentials that `exchange` sends. As one of the `headers`, they would be in the caller's variables.
+    user: Credentials | None = None
 
     def __repr__(self) -> str:
         return f"<Request {self.method} {self.target!r}: {len(self.body)} bytes>"
@@ -124,18 +127,8 @@ async def exchange(stream: trio.abc.Stream, host: str, request: Request, *, max_
     the server may still have carried out the request.
     """
     http = _HttpStream(h11.CLIENT, stream, max_body)
-    # There is one request for each stream, so the server need not keep it open.
-    headers = [("host", ascii_authority(host)), ("connection", "close"), *request.headers]
-    if request.body or request.method not in ("GET", "HEAD"):
-        headers.append(("content-length", str(len(request.body))))
-    try:
-        start = h11.Request(method=request.method, target=request.target, headers=headers)
-    except (h11.LocalProtocolError, UnicodeEncodeError):
-        # The text of h11 would show the header, which may be a password.
-        msg = f"request: method, path, host or a header of {request!r} has a character that HTTP does not allow"
-        raise InvalidArgument(msg) from None
-    # A server that refuses a request may close the connection while we send. Its response can still be read.
-    await http.send(start, h11.Data(data=request.body), h11.EndOfMessage())
+    with clearing_locals():
+        await _send_request(http, host, request)
     try:
         head = await http.next_event()
         while isinstance(head, h11.InformationalResponse):
@@ -151,6 +144,23 @@ async def exchange(stream: trio.abc.Stream, host: str, request: Request, *, max_
     if response.status in _REDIRECTION and location is not None:
         raise Redirected(response.status, location)
     return response
+
+
+async def _send_request(http: _HttpStream, host: str, request: Request) -> None:
+    # There is one request for each stream, so the server need not keep it open.
+    headers = [("host", ascii_authority(host)), ("connection", "close"), *request.headers]
+    if request.user is not None:
+        headers.append(("authorization", authorization(request.user)))
+    if request.body or request.method not in ("GET", "HEAD"):
+        headers.append(("content-length", str(len(request.body))))
+    try:
+        start = h11.Request(method=request.method, target=request.target, headers=headers)
+    except (h11.LocalProtocolError, UnicodeEncodeError):
+        # The text of h11 would show the header, which may be a password.
+        msg = f"request: method, path, host or a header of {request!r} has a character that HTTP does not allow"
+        raise InvalidArgument(msg) from None
+    # A server that refuses a request may close the connection while we send. Its response can still be read.
+    await http.send(start, h11.Data(data=request.body), h11.EndOfMessage())
 
 
 class Redirected(ServerError):

@@ -20,7 +20,7 @@ from trio_extreme.engine.nodes import Discovery
 from trio_extreme.errors import AccessDenied, TrioExtremeError
 from trio_extreme.model.events import Event
 from trio_extreme.model.settings import Settings
-from trio_extreme.net.http import Request, authorization, exchange
+from trio_extreme.net.http import Request, exchange
 from trio_extreme.net.transport import Address, Connect
 from trio_extreme.net.waits import waiting_for
 
@@ -102,17 +102,16 @@ class Pages:
         settings = self._settings
         # A single node has one seed at most: the address of its web interface, if the settings show that.
         for seed, name, tls in await Discovery(settings, self._connect, Random(0), transport_for(settings)).seeds():  # noqa: S311 - there is only one
-            headers = {"accept": "application/json"}
             # A password that is meant for TLS does not go to a port without it.
-            if logs_in and settings.credentials and (tls or not settings.tls):
-                headers["authorization"] = authorization(settings.credentials)
+            user = settings.credentials if logs_in and (tls or not settings.tls) else None
+            request = Request("GET", path, (("accept", "application/json"),), user=user)
             address = Address(seed.host, seed.port, name)
             waiting = waiting_for(f"an answer from the web interface at {address}")
             with trio.move_on_after(settings.attempt_timeout), suppress(TrioExtremeError), waiting:
                 web = settings.replace(tls=tls or None, grpc=False)
                 stream = await open_stream(web, self._connect, address, is_http=True)
                 try:
-                    response = await exchange(stream, str(address), Request("GET", path, tuple(headers.items())))
+                    response = await exchange(stream, str(address), request)
                 finally:
                     await trio.aclose_forcefully(stream)
                 if response.status == HTTPStatus.OK:

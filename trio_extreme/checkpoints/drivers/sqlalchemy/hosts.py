@@ -14,6 +14,7 @@ from typing import Any
 from weakref import WeakSet
 
 from trio_extreme.checkpoints.drivers.hosts import Route
+from trio_extreme.model.secrets import clears_locals
 
 _login: ContextVar[tuple[Any, Route] | None] = ContextVar("login", default=None)
 """The dialect with which a store is logging in, and the route of that login."""
@@ -34,6 +35,8 @@ def following(route: Route, dialect: Any) -> Iterator[None]:
         _login.reset(token)
 
 
+# The program's own logins come through here too.
+@clears_locals
 def _connect(dialect: Any, connect: Callable[..., Any], /, *args: Any, **parameters: Any) -> Any:
     login = _login.get()
     # A whole connection string can have further settings for each host.
