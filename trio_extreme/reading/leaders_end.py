@@ -7,9 +7,9 @@ reports the end of the last record, and the progress of a filter can name an eve
 Rule 3: if the user cannot tell a soft delete from a reset, it counts as a reset, and the message says what is missing.
 Rule 4: an election rejects the check of rule 1, but a server that has just started ignores it for seconds, while new
 events can pass the checkpoint. So at a single address that has never failed, silence confirms the finding.
-Rule 5: with `on_ahead="raise"`, a check that could not be made does not count. It waits while there is no leader. A
-follower that lacks the checkpoint is bypassed with a second connection. If that fails, the follower may only lag, so
-the consumer continues after a WARNING, and asks again later.
+Rule 5: with `on_ahead="raise"`, a check that could not be made does not count. It waits while there is no leader. If
+a follower lacks the checkpoint, a second connection asks the leader. If a live leader cannot be reached, the follower
+may only lag, so the consumer continues after a WARNING, and asks again later.
 """
 
 from __future__ import annotations
@@ -44,6 +44,8 @@ logger = logging.getLogger("trio_extreme.subscriptions")
 
 _RETRY_DELAY = 0.25
 """Seconds between two attempts while there is no leader. New events can pass the checkpoint soon after an election."""
+
+_GOSSIP_INTERVAL = 1.0
 
 _FIRST_RECHECK = 2.0
 _LONGEST_RECHECK = 60.0
@@ -85,10 +87,13 @@ class EndCheck:
         return self.recheck_at is None or trio.current_time() >= self.recheck_at
 
     async def find(self, position: CatchUpPosition[Any, Any], deadline: float | None = None) -> PastEnd | None:
-        """Return a finding if the leader confirms that a position is past its end. `deadline` is for the first read."""
+        """Return a finding if the leader confirms that a position is past its end.
+
+        Without rule 5, the first read may last until `deadline`, and a check that fails finds nothing.
+        """
         self.cancel_recheck()
         if self._insists:
-            return await self._insist(position, deadline)
+            return await self._insist(position)
         try:
             return await self._ask_own_node(position, deadline)
         except (ServerError, FrameTooLarge, *UNAVAILABLE):
@@ -97,12 +102,12 @@ class EndCheck:
     def cancel_recheck(self) -> None:
         self.recheck_at = None
 
-    async def _insist(self, position: CatchUpPosition[Any, Any], deadline: float | None) -> PastEnd | None:
+    async def _insist(self, position: CatchUpPosition[Any, Any]) -> PastEnd | None:
         reminder = Reminder()
         has_warned = False
         while True:
             try:
-                return await self._ask_any_node(position, deadline)
+                return await self._ask_any_node(position)
             except (NotReady, OperationTimedOut) as error:
                 if reminder.take() or not has_warned:
                     has_warned = True
@@ -114,22 +119,33 @@ class EndCheck:
                 return None  # noqa: ASYNC910 - the call has waited
             await trio.sleep(_RETRY_DELAY)
 
-    async def _ask_any_node(self, position: CatchUpPosition[Any, Any], deadline: float | None) -> PastEnd | None:
+    async def _ask_any_node(self, position: CatchUpPosition[Any, Any]) -> PastEnd | None:
         with suppress(NotMaster):
-            return await self._ask_own_node(position, deadline)
+            return await self._ask_own_node(position, None)
         if await self._compare(self._engine.requests, position, require_master=False) is None:
             return None
         try:
             async with self._engine.visit_leader() as requests:
                 return await self._compare(requests, position, awaits_leader=True)
         except TrioExtremeError as error:
+            if self._engine.requests.ended is not None:
+                raise
             failure = error
-        # The leader may have died. Then this node waits for the next one.
-        with suppress(NotMaster):
-            return await self._ask_own_node(position, deadline)
+        # A follower keeps naming a leader that it has lost.
+        if await self._engine.lacks_leader():
+            await self._wait_for_gossip()
+            raise NotReady("the node has lost its leader")
         remedy = "connect to the leader, or make its advertised address reachable, if necessary with endpoint_map"
         self._postpone(f"{failure}. The node may only lag. To rule out a restore, {remedy}")
         return None
+
+    async def _wait_for_gossip(self) -> None:
+        """Wait until the gossip shows a leader, for one `operation_timeout` at most."""
+        requests = self._engine.requests
+        with requests.until_ended(), trio.move_on_at(requests.deadline()):
+            await trio.sleep(_GOSSIP_INTERVAL)
+            while await self._engine.lacks_leader():  # noqa: ASYNC110 - nodes do not announce a leader
+                await trio.sleep(_GOSSIP_INTERVAL)
 
     async def _ask_own_node(self, position: CatchUpPosition[Any, Any], deadline: float | None) -> PastEnd | None:
         requests = self._engine.requests
