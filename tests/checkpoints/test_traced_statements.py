@@ -1,4 +1,4 @@
-"""OpenTelemetry's instrumentation of psycopg, which is a `cursor_factory`, sees the statements of handlers."""
+"""Tracers see the statements of handlers: OpenTelemetry's is a `cursor_factory`, and others wrap the connection."""
 
 import psycopg
 import pytest
@@ -100,3 +100,72 @@ async def test_a_connection_that_a_handler_instruments_is_traced_from_then_on(sh
 
     await shop.handle_all(EVENTS, handle)
     assert len(parents_of(spans.take(), "VALUES (%s)")) == 2 * (EVENTS - 2)
+
+
+class Proxy:
+    def __init__(self, wrapped):
+        vars(self)["wrapped"] = wrapped
+
+    @property
+    def __class__(self):
+        return type(self.wrapped)
+
+    def __getattr__(self, name):
+        return getattr(self.wrapped, name)
+
+    def __setattr__(self, name, value):
+        setattr(self.wrapped, name, value)
+
+    def __enter__(self):
+        self.wrapped.__enter__()
+        return self
+
+    def __exit__(self, *error):
+        return self.wrapped.__exit__(*error)
+
+
+@pytest.fixture
+def seen_by_proxy(monkeypatch):
+    """Trace as ddtrace does: `connect` returns a proxy, whose cursors are proxies too. Return the statements."""
+    seen = []
+
+    class Cursor(Proxy):
+        def execute(self, sql, *args, **options):
+            seen.append(sql)
+            self.wrapped.execute(sql, *args, **options)
+            return self
+
+        def executemany(self, sql, rows, **options):
+            seen.extend(sql for _ in rows)
+            self.wrapped.executemany(sql, rows, **options)
+
+    class Connection(Proxy):
+        def cursor(self, *args, **options):
+            return Cursor(self.wrapped.cursor(*args, **options))
+
+        def execute(self, *args, **options):
+            return self.cursor().execute(*args, **options)
+
+    connect = psycopg.connect
+    monkeypatch.setattr(psycopg, "connect", lambda *args, **options: Connection(connect(*args, **options)))
+    return seen
+
+
+@pytest.mark.parametrize("options", [{}, {"batch": 500}, {"partitions": 2}], ids=str)
+@in_shops(stores=["postgres"])
+async def test_a_proxy_of_the_connection_sees_each_statement(shop, seen_by_proxy, options, caplog):
+    async def handle(event, db):
+        db.defer("SELECT 'first'")
+        await shop.face.do(db.execute(shop.insert, [event.number]))
+        await shop.face.do(db.fetchall("SELECT 'fetchall'"))
+        for number in range(12):
+            db.defer("SELECT 'queue', %s", [number])
+        await shop.face.do(db.executemany(shop.note, [["a"], ["b"]]))
+        db.defer("SELECT 'last'")
+
+    await shop.handle_all(EVENTS, handle, **options)
+    for_each_event = {shop.insert: 1, shop.note: 2, "SELECT 'queue', %s": 12}
+    for_each_event |= {f"SELECT '{name}'": 1 for name in ("first", "fetchall", "last")}
+    assert {sql: seen_by_proxy.count(sql) / EVENTS for sql in for_each_event} == for_each_event
+    assert shop.model.rows() == list(range(EVENTS))
+    assert "upgrade" not in caplog.text
