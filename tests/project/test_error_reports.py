@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
+from importlib.util import find_spec
 from traceback import walk_tb
 
 import pytest
@@ -18,7 +19,7 @@ from sqlalchemy import NullPool
 
 import trio_extreme as te
 from tests.checkpoints.drivers import each_driver, replicas
-from tests.support.apis import each_api
+from tests.support.apis import TRIO, each_api
 from tests.support.postgres import PASSWORD as DATABASE_PASSWORD, dsn, free_port, postgres
 from tests.support.reports import leaks, related
 from trio_extreme import Credentials, NewAppend, NewEvent, Settings, blocking, cli
@@ -186,6 +187,73 @@ def test_a_server_that_stops_answering(face, server):
             disturb(server, "resume")
 
     face.run(main())
+
+
+@each_protocol
+async def test_errors_about_stored_data(autojump_clock, version):
+    """The other APIs only pass these on, like those above."""
+
+    async def disturbed(_):
+        await conn.append("busy", types.encode(Placed()))
+        return [Placed()]
+
+    types = te.EventTypes(Placed)
+    opening = partial(open_node, port=None, version=version, users=USERS)
+    async with opening() as node, te.open_connection(node.settings, connect=node.connect) as conn:
+        orders = te.Aggregates(conn, types, initial=lambda: 0, evolve=lambda state, _: state)
+        await conn.append("unknown", NewEvent("Lost"))
+        await conn.append("unreadable", EVENT(b"{"))
+        await conn.append("$$odd", NewEvent("$metadata", b"{"))
+        await conn.append("cut", [types.encode(Placed()) for _ in range(2)])
+        await conn.update_metadata("cut", truncate_before=1)
+        async with conn.subscribe("cut") as left:
+            pass
+        for kind, call in [
+            (te.UnknownEventType, lambda: orders.load("unknown")),
+            (te.UnreadableEvent, lambda: orders.load("unreadable")),
+            (te.HistoryIncomplete, lambda: orders.load("cut")),
+            (te.TooManyConflicts, lambda: orders.decide("busy", disturbed)),
+            (te.MetadataUnreadable, lambda: conn.update_metadata("odd", max_count=1)),
+            (te.CheckpointBeyondEnd, lambda: read(TRIO, conn.subscribe("cut", after=7, on_ahead="raise"))),
+            (te.SubscriptionDropped, lambda: anext(left)),
+        ]:
+            with reported(kind):
+                await call()
+        if node.settings.grpc:
+            with reported(te.BadRequest):
+                await read(TRIO, conn.read_all(filter=te.Filter.by_index("$idx-missing")))
+        else:
+            async with conn.transaction("orders") as transaction:
+                await transaction.write(EVENT())
+            with reported(te.InvalidTransaction):
+                await transaction.write(EVENT())
+        async with opening() as other, te.open_connection(other.settings, connect=other.connect) as target:
+            await target.append("unknown", EVENT())
+            with reported(te.CopyStopped):
+                async with te.open_copier(conn, target) as copier:
+                    await copier.caught_up()
+
+
+@each_protocol
+async def test_a_node_that_is_not_ready(autojump_clock, version):
+    opening = open_node(port=None, version=version, users=USERS)
+    async with opening as node, te.open_connection(node.settings, connect=node.connect) as conn:
+        node.faults.not_ready()
+        with reported(te.NotReady):
+            await conn.append("orders", EVENT())
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(find_spec("_quickjs") is None, reason="it needs the extra `projections`")
+@each_protocol
+async def test_refused_projections(autojump_clock, version):
+    opening = open_node(port=None, version=version, users=USERS, projections=True)
+    async with opening as node, te.open_admin(node.settings, connect=node.connect) as admin:
+        await admin.create_projection("count", "fromAll().when({})")
+        with reported(te.ProjectionExists):
+            await admin.create_projection("count", "fromStream('orders').when({})")
+        with reported(te.ProjectionFaulted):
+            await admin.ensure_projection("wrong", "from(")
 
 
 class Failing(trio.abc.Stream):
