@@ -1,6 +1,8 @@
 """Short ways to write what a consumer receives."""
 
 from contextlib import asynccontextmanager
+from functools import partial
+from weakref import WeakKeyDictionary
 
 import pytest
 import trio
@@ -8,7 +10,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.server import is_real, unique
-from trio_extreme import CaughtUp, Event, Lost, open_connection
+from trio_extreme import AheadOfServer, CaughtUp, Event, FellBehind, Lost, Reconnected, open_connection
 
 TIMEOUT = 100
 """Seconds to wait for the next event."""
@@ -58,10 +60,50 @@ async def next_number_in(events, stream):
     return event.number
 
 
-async def take_items(events, count):
-    """Return the next events, by number, and the notices between them: this many in all."""
+class ReconnectFilter:
+    """Hides a subscription's reconnects without a gap, and the notices that it repeats after them."""
+
+    def __init__(self):
+        self._reported = set()
+        self._repeatable = set()
+
+    def hides(self, item):
+        if item == Reconnected(gap_possible=False):
+            self._repeatable = set(self._reported)
+            return True
+        kind = type(item)
+        if kind in self._repeatable:
+            self._repeatable.remove(kind)
+            return True
+        if kind in (CaughtUp, AheadOfServer):
+            self._reported.add(kind)
+        elif kind is FellBehind:
+            self._reported.discard(CaughtUp)
+        return False
+
+
+_filters = WeakKeyDictionary()
+
+
+async def next_with_notices(events, *, reconnects=False):
+    """Return the next event or notice. A real server may drop a subscription at any time, as in a large append."""
     notices = events.with_notices()
-    items = [await next_item(notices) for _ in range(count)]
+    item = await anext(notices)
+    if is_real() and not reconnects:
+        while _filters.setdefault(events, ReconnectFilter()).hides(item):
+            item = await anext(notices)
+    return item
+
+
+async def take_items(events, count, *, reconnects=False):
+    """Return the next events, by number, and the notices between them: this many in all.
+
+    On a real server, a reconnect without a gap is left out, unless the test is about `reconnects`.
+    """
+    items = []
+    for _ in range(count):
+        with trio.fail_after(TIMEOUT):
+            items.append(await next_with_notices(events, reconnects=reconnects))
     return [item.number if isinstance(item, Event) else item for item in items]
 
 
@@ -80,12 +122,16 @@ async def take_until_caught_up(events):
 
 async def assert_silent(events, seconds=10):
     """Neither an event nor a notice comes."""
-    await assert_no_event(events.with_notices(), seconds)
+    await _assert_nothing_from(partial(next_with_notices, events), seconds)
 
 
 async def assert_no_event(events, seconds=10):
+    await _assert_nothing_from(partial(anext, events), seconds)
+
+
+async def _assert_nothing_from(receive, seconds):
     with trio.move_on_after(min(seconds, 1) if is_real() else seconds):
-        pytest.fail(f"{await anext(events)} was not expected")
+        pytest.fail(f"{await receive()} was not expected")
 
 
 async def read_numbers(conn, stream="people", **options):

@@ -300,7 +300,7 @@ async def test_an_update_connects_again_and_a_deletion_does_not(conn):
     async with consume(conn) as events:
         assert await take(events, 3) == [0, 1, 2]
         await conn.update_persistent(unique("people"), "group", SETTINGS.replace(max_retry_count=1))
-        assert await take_items(events, 2) == [Reconnected(gap_possible=False), 0]
+        assert await take_items(events, 2, reconnects=True) == [Reconnected(gap_possible=False), 0]
         await conn.delete_persistent(unique("people"), "group")
         with pytest.raises(GroupNotFound):
             [event async for event in events]
