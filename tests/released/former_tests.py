@@ -1,10 +1,10 @@
 """Runs the last release's tests of the public interface against today's package: `nox -s former-tests`.
 
-public.py selects them, and the long ones are not run. A test may fail only if it expects a wrong result that has been
-corrected. Any other failure is a break: change the library. Arguments go to pytest. To run the tests of an earlier
-release, pass its version as the first argument.
+public.py selects them. Long tests are not run, and neither are unchanged files, because today's suite runs those. A
+test may fail only if it expects a wrong result that has been corrected. Any other failure is a break: change the
+library. Arguments go to pytest.
 
-differences/VERSION.toml has three kinds of entries:
+differences/VERSION.toml, which `nox -s record` deletes, has three kinds of entries:
 
 - A `correction` lists `tests` that must fail, and quotes the words of the `changelog` that name the reason. A test
   without parameters stands for all of its cases.
@@ -12,7 +12,7 @@ differences/VERSION.toml has three kinds of entries:
   changed. It never changes a selected test.
 - A `wording` does the same where a test quotes a message that has been reworded. The test must then pass.
 
-If a moved module or a reworded message affects many tests or releases, add it to renames.py instead.
+If a moved module or a reworded message affects many tests, add it to renames.py instead.
 """
 
 import json
@@ -23,30 +23,20 @@ import tomllib
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.released.programs import COMMITS, FILES, RELEASES, ROOT, extract
+from tests.released.programs import FILES, RELEASES, ROOT, extract
 from tests.released.public import public_tests
 from tests.released.renames import update_tests
 
 DIFFERENCES = Path(__file__).with_name("differences")
 
 
-def record_of(release):
-    """Return the record of a release's interface. Only git has those before the newest."""
-    path = f"tests/interface/released/{release}.json"
-    if (ROOT / path).exists():
-        return json.loads((ROOT / path).read_text())
-    # The records up to 0.9.0 were named after their commits.
-    paths = [path, f"tests/interface/released/{COMMITS[release]}.json"]
-    options = ["--max-count=1", "--format=%H", "--name-only", "--diff-filter=D", "--no-renames"]
-    removal, path = git("log", *options, "--", *paths).split()
-    return json.loads(git("show", f"{removal}^:{path}"))
+def has_changed(name, folder):
+    """Return whether this file of the release's folder is missing from today's suite, or differs there."""
+    return not (ROOT / name).exists() or (ROOT / name).read_bytes() != (folder / name).read_bytes()
 
 
-def git(*arguments):
-    done = subprocess.run(["git", *arguments], cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)  # noqa: S607 - the user's git
-    if done.returncode or not done.stdout:
-        sys.exit("cannot read the released commits from git; in a shallow clone, run `git fetch --unshallow`")
-    return done.stdout
+def select(folder, record):
+    return [test for test in public_tests(folder, record) if has_changed(test.partition("::")[0], folder)]
 
 
 def differences(release):
@@ -72,8 +62,8 @@ def run(folder, selected, corrected, arguments):
 
 
 def main(arguments):
-    release = arguments.pop(0) if arguments and arguments[0] in RELEASES else RELEASES[-1]
-    record = record_of(release)
+    release = RELEASES[-1]
+    record = json.loads((ROOT / f"tests/interface/released/{release}.json").read_text("utf-8"))
     listed = differences(release)
     corrected = {test: entry["changelog"] for entry in listed["correction"] for test in entry["tests"]}
     changelog = " ".join((ROOT / "CHANGELOG.md").read_text("utf-8").split())
@@ -84,8 +74,10 @@ def main(arguments):
         extract(release, FILES, folder)
         # The tests of the proxies look for Traefik there.
         (folder / "build").symlink_to(ROOT / "build")
-        selected = public_tests(folder, record)
-        print(f"{len(selected)} test functions of {release} use only the public interface.", flush=True)
+        selected = select(folder, record)
+        print(f"{len(selected)} public test functions of {release} are in files that have changed.", flush=True)
+        if not selected:
+            return 0
         for entry in listed["adaptation"] + listed["wording"]:
             adapt(folder / entry["file"], entry["old"], entry["new"])
         update_tests(folder)

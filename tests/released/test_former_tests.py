@@ -30,6 +30,22 @@ def test_a_test_is_selected_unless_it_uses_an_internal(source, is_selected):
     assert ("test_it" in public.tests_in(source, public.public_names(RECORD))) == is_selected
 
 
+def test_only_changed_and_removed_files_are_selected(tmp_path, monkeypatch):
+    source = "def test_it(): assert 1"
+    suites = {
+        "former": {"same": source, "changed": source, "removed": source},
+        "today": {"same": source, "changed": "def test_it(): assert 2", "added": source},
+    }
+    for suite, files in suites.items():
+        folder = tmp_path / suite / "tests/model"
+        folder.mkdir(parents=True)
+        for name, text in files.items():
+            (folder / f"test_{name}.py").write_text(text, "utf-8")
+    monkeypatch.setattr(former_tests, "ROOT", tmp_path / "today")
+    selected = former_tests.select(tmp_path / "former", RECORD)
+    assert selected == ["tests/model/test_changed.py::test_it", "tests/model/test_removed.py::test_it"]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("listed", "code"),
