@@ -1,5 +1,6 @@
-"""`.ci/readme.py` finds and runs the README's commands."""
+"""`.ci/readme.py` finds and runs the README's commands, and no file of tests is left out of all runs."""
 
+import re
 import runpy
 import shutil
 import subprocess
@@ -36,3 +37,11 @@ def test_the_script_fails_if_the_command_fails(tmp_path):
 def test_the_script_fails_if_the_command_is_missing(tmp_path):
     result = run_script(tmp_path, "```sh\nexit 0\n```\n")
     assert (result.returncode, "after <!-- the demo command" in result.stderr) == (1, True)
+
+
+def test_a_file_of_tests_that_pytest_does_not_find_has_a_session():
+    defines_tests = re.compile(r"^((async )?def test_|class Test[A-Z])", re.MULTILINE).search
+    others = [path for path in (ROOT / "tests").rglob("*.py") if not path.name.startswith("test_")]
+    hidden = {path.relative_to(ROOT).as_posix() for path in others if defines_tests(path.read_text("utf-8"))}
+    sessions = (ROOT / "noxfile.py").read_text("utf-8")
+    assert hidden == set(re.findall(r'"pytest", .*"-m", "", "(tests/\S+\.py)"', sessions))

@@ -1,7 +1,6 @@
 """`pytest --part 2/5` runs about a fifth of the selected tests, so that a long suite can be run in several sittings.
 
 A test's part depends only on its id. The parts therefore fit together on any machine, and after tests are added.
-The module is imported before it is loaded as a plugin, so it needs this word: PYTEST_DONT_REWRITE.
 """
 
 from argparse import ArgumentTypeError
