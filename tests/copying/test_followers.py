@@ -30,14 +30,16 @@ class Scene:
     on_leader: Connection
     other_node: Node
     other: Connection
+    reaches_leader: bool = True
+
+    async def connect(self, host, port):
+        if not self.reaches_leader and port in (self.leader.port, self.leader.http_port):
+            raise ConnectionRefusedError
+        return await self.cluster.connect(host, port)
 
     def connect_to_follower(self, *, reaches_leader=True, **changes):
-        async def connect(host, port):
-            if not reaches_leader and port in (self.leader.port, self.leader.http_port):
-                raise ConnectionRefusedError
-            return await self.cluster.connect(host, port)
-
-        return open_connection(self.follower.settings.replace(**changes), connect=connect)
+        self.reaches_leader = reaches_leader
+        return open_connection(self.follower.settings.replace(**changes), connect=self.connect)
 
 
 @asynccontextmanager
@@ -198,37 +200,43 @@ async def test_a_copy_waits_while_a_follower_names_a_dead_leader(version):
         assert await types(target, "orders") == "ABC"
 
 
-async def test_a_copy_to_a_cluster_address_waits_until_the_leader_can_be_reached(version):
+async def test_an_outage_of_a_follower_does_not_count_as_time_on_it(version):
+    async def fail_and_recover():
+        await trio.sleep(5)
+        scene.cluster.kill(scene.follower)
+        await trio.sleep(100)
+        scene.cluster.start(scene.follower)
+        await trio.sleep(20)
+        scene.reaches_leader = True
+
+    async with open_scene(version) as scene, scene.connect_to_follower(reaches_leader=False) as target:
+        await scene.other.append("orders", events(*"ABC"))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(fail_and_recover)
+            await cut_over(scene.other, target)
+        assert await types(scene.on_leader, "orders") == "ABC"
+
+
+@pytest.mark.long
+async def test_a_copy_to_a_cluster_address_waits_while_the_leaders_address_leads_to_a_follower(version):
+    async def connect(host, port):
+        wrong_ports = {scene.leader.port: scene.follower.port, scene.leader.http_port: scene.follower.http_port}
+        return await scene.cluster.connect(host, wrong_ports.get(port, port) if trio.current_time() < 70 else port)
+
     async with open_scene(version) as scene:
-        is_blocked = False
-
-        async def connect(host, port):
-            if is_blocked and port in (scene.follower.port, scene.follower.http_port):
-                raise ConnectionRefusedError
-            return await scene.cluster.connect(host, port)
-
-        async def unblock_later():
-            nonlocal is_blocked
-            await trio.sleep(100)
-            is_blocked = False
-
         await scene.other.append("orders", events(*"ABC"))
         nodes = [("127.0.0.1", node.http_port) for node in scene.cluster.nodes]
         settings = Settings(nodes=nodes, grpc=scene.leader.settings.grpc, username="admin", password="changeit")
-        async with open_connection(settings, connect=connect) as target, trio.open_nursery() as nursery:
-            is_blocked = True
-            scene.cluster.resign(successor=scene.follower)
-            await trio.sleep(20)
-            nursery.start_soon(unblock_later)
+        async with open_connection(settings, connect=connect) as target:
             await cut_over(scene.other, target)
-            assert await types(target, "orders") == "ABC"
+        assert await types(scene.on_leader, "orders") == "ABC"
 
 
 # --- waits
 
 
 @pytest.mark.parametrize("side", ["source", "target"])
-async def test_a_wait_for_a_server_is_logged_repeatedly_but_not_for_each_stream(version, side, caplog):
+async def test_a_wait_for_a_server_is_logged_repeatedly_but_not_for_each_task(version, side, caplog):
     async with (
         open_node(port=None, version=version) as old_node,
         open_node(port=None, version=version) as new_node,
@@ -243,7 +251,9 @@ async def test_a_wait_for_a_server_is_logged_repeatedly_but_not_for_each_stream(
             await old.append(f"order-{number}", events("A"))
         if side == "source":
             old_node.faults.kill(300)
-        await copier.caught_up()
+        async with trio.open_nursery() as nursery:
+            for _ in range(20):
+                nursery.start_soon(copier.caught_up)
         assert await types(new, "order-39") == "A"
     warnings = [text for _, level, text in caplog.record_tuples if level == logging.WARNING and "for a server" in text]
     assert 2 <= len(warnings) <= 6

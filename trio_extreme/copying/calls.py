@@ -79,13 +79,10 @@ async def retry_on_leader(conn: Connection, call: Callable[P, Awaitable[T]], *ar
     """Like `retry`, for a call of `conn` that may require the leader. It moves the connection there, as a write would.
 
     Raises `StuckOnFollower` if a follower has rejected the call for `operation_timeout`. Until then, an election may
-    make that node the leader.
+    make that node the leader. A connection that follows the leader of a cluster address never gets such a rejection.
     """
     requests = conn._engine.requests  # noqa: SLF001 - programs give a copy nothing but connections
     settings = requests.settings
-    if settings.is_cluster and settings.mode == "write":
-        # Such a connection keeps searching for the leader by itself.
-        return await retry(call, *args, **options)
     deadline = inf
 
     async def attempt() -> T:
