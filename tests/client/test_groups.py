@@ -62,7 +62,8 @@ async def test_an_existing_group_is_updated_only_on_request():
         assert await conn.ensure_persistent("s", "g", SETTINGS, credentials=OPS) is False
         assert peer.commands() == [CREATE_GROUP]
         assert await conn.ensure_persistent("s", "g", SETTINGS, update=True, credentials=OPS) is False
-    assert peer.commands() == [CREATE_GROUP, CREATE_GROUP, Command.READ_EVENT, UPDATE_GROUP]
+    # The start changes, so the mark and the checkpoint are read after the settings.
+    assert peer.commands() == [CREATE_GROUP, CREATE_GROUP, *[Command.READ_EVENT] * 3, UPDATE_GROUP]
     update = peer.log[-1]
     assert (update.message.max_retry_count, update.credentials) == (2, OPS)
 

@@ -42,6 +42,7 @@ from tests.released.write import (
     sizes_on,
     statements_on,
     store_snapshot,
+    store_start_marks,
     versioned_store,
 )
 from tests.support.postgres import dsn, find_programs, postgres, query
@@ -51,6 +52,7 @@ from trio_extreme import (
     Credentials,
     FileCheckpoints,
     NewEvent,
+    PersistentSettings,
     Position,
     PostgresCheckpoints,
     SqliteCheckpoints,
@@ -433,6 +435,23 @@ async def test_a_rejected_listener_that_was_rebuilt_on_the_target_is_not_transla
     with pytest.raises(CheckpointError, match="has started over since it was rejected"):
         await move_checkpoints(source, target, store, ["orders"])
     assert await store.load("orders") == checkpoint
+
+
+@pytest.mark.parametrize("release", [*releases_since("0.12.0")[1:], "unreleased"])
+async def test_groups_keep_their_marked_starts(release, tmp_path):
+    path = tmp_path / "marks.db"
+    if release == "unreleased":
+        await store_start_marks(path)
+    else:
+        path.write_bytes(gzip.decompress((STORED / release / "marks.db.gz").read_bytes()))
+    async with opened(path, "26.1") as (_, conn):
+        for group, settings, replaces in [("waiting", PersistentSettings(), "-1"), ("working", GROUP, None)]:
+            metadata = await conn.get_metadata(f"$persistentsubscription-jobs::{group}-checkpoint")
+            assert metadata.custom == {"trio_extreme_start": {"format": 1, "start": "1", "replaces": replaces}}
+            await conn.ensure_persistent("jobs", group, settings, update=True)
+            with trio.fail_after(TIMEOUT):
+                async with conn.subscribe_persistent("jobs", group) as events:
+                    assert (await anext(events)).number == 1
 
 
 @pytest.fixture

@@ -25,6 +25,7 @@ from trio_extreme.model.groups import ConsumerStrategy
 from trio_extreme.model.indexes import index_named_by
 from trio_extreme.model.values import ALL, ANY
 from trio_extreme.net.waits import waiting_for
+from trio_extreme.operations.group_marks import MARK_ACL, MARK_KEY, StartMark
 from trio_extreme.operations.persistent import CreateGroup
 
 RestoreParked: TypeAlias = Callable[[], Awaitable[None]] | None
@@ -57,6 +58,12 @@ class GroupLoader:
         # `ensure_persistent` rejects a group on an index, but one that the source has must not stop a migration.
         create = self._conn._configure(CreateGroup, ALL, group.name, self._settings, group.filter, repeatable=True)  # noqa: SLF001
         await retry(self._conn._engine.requests.call, create)  # noqa: SLF001
+
+    async def mark_start(self, mark: StartMark) -> None:
+        """Store the mark with which `ensure_persistent` keeps the start. Permissions that an operator has set stay."""
+        stream = self._group.own_stream("checkpoint")
+        stored = await retry(self._conn.get_metadata, stream, require_master=True)
+        await retry(self._conn.update_metadata, stream, acl=stored.acl or MARK_ACL, custom={MARK_KEY: mark.to_json()})
 
     async def forget_checkpoint(self) -> None:
         """Delete the checkpoint, which would beat `start_from`. It takes effect with `reload`."""

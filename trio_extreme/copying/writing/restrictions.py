@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from trio_extreme.copying.calls import run_concurrently
-from trio_extreme.copying.projections.emitted import EmittedStreams, is_emitted
+from trio_extreme.copying.projections.emitted import GROUPS, EmittedStreams, is_emitted
 from trio_extreme.copying.projections.emitted_truncation import find_truncation, is_from_source
 from trio_extreme.copying.projections.orphans import Orphans
 from trio_extreme.copying.projections.projections import DEFINITIONS, REGISTRY, wait_for_projections
@@ -30,6 +30,7 @@ from trio_extreme.errors import AccessDenied, StreamDeleted, TrioExtremeError
 from trio_extreme.model.events import Event
 from trio_extreme.model.metadata import SETTINGS, is_metastream, metastream, stream_of
 from trio_extreme.model.values import MAX_NUMBER
+from trio_extreme.operations.group_marks import MARK_ACL
 
 _OPEN: dict[str, object] = {"$acl": {"$r": "$all", "$mr": "$all"}}
 """The metadata that a projection gives a stream whose name begins with `$`."""
@@ -59,7 +60,9 @@ def rules_of(stream: str, metadata: Event | None) -> dict[str, object]:
     if not _is_internal(stream):
         return members
     rights = {"$acl": members["$acl"]} if "$acl" in members else {}
-    return {} if rights == _OPEN else rights
+    # Each cut-over decides for itself whether a group needs a mark.
+    is_of_mark = stream.startswith(GROUPS) and rights == {"$acl": MARK_ACL.members()}
+    return {} if is_of_mark or rights == _OPEN else rights
 
 
 def _is_usual(stream: str, metadata: Event | None) -> bool:
