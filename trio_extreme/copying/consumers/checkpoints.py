@@ -32,7 +32,7 @@ from trio_extreme.model.metadata import metastream
 from trio_extreme.model.values import ALL, MAX_NUMBER, Position, as_str, is_integer
 
 _AGAIN = "remove the marker {!r} and translate again"
-_NOT_AGAIN = "do not translate this listener again once it has run on the target"
+_NOT_AGAIN = "do not translate this listener again from this source once it has run on the target"
 
 
 @overload
@@ -80,7 +80,7 @@ async def move_checkpoints(
     Raises `CheckpointError` if a name has no checkpoint, if a listener has continued on another server, if a listener
     has dead letters, and in the same cases as `translate_checkpoint`. The error names every affected listener. The
     checkpoints of the other listeners are still translated. If a rejected listener then starts over on the target, do
-    not pass its name again: a checkpoint does not always show which server it belongs to.
+    not pass its name again with this source: a checkpoint does not always show which server it belongs to.
     """
     if isinstance(names, str):
         refuse("names", "a list of names", names)

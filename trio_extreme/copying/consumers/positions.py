@@ -226,7 +226,8 @@ class Positions:
             if stream != ALL and event.type != LINK_TYPE:
                 problem = f"the events of stream {stream!r} are no links, so they cannot be recognised on the target"
                 raise CheckpointError(
-                    f"{problem}; let its consumers start over; restart a listener by removing its checkpoint"
+                    f"{problem}; let its consumers start over; restart a listener by emptying its read model and "
+                    "removing its checkpoint, which also repeats its side effects, such as emails"
                 )
             if (subject := _subject(stream, event)) and hash(subject) in self.uncopied:
                 problem = f"event {subject[1]} of stream {subject[0]!r} is handled, but not known to be copied"
