@@ -9,7 +9,7 @@ import pytest
 
 from tests.copying.helpers import consume, events
 from tests.support.other_clients import ODD_MEMBERS, store_metadata, stored_metadata, unchecked
-from trio_extreme import ALL, END, Acl, Credentials, Filter, InvalidArgument, NewEvent, PersistentSettings
+from trio_extreme import ALL, START, END, Acl, Credentials, Filter, InvalidArgument, NewEvent, PersistentSettings
 
 only_grpc = pytest.mark.parametrize("version", ["26.1"])
 OPS = Credentials("ops", "changeit")
@@ -75,10 +75,10 @@ async def test_a_number_that_voids_metadata_on_old_servers_is_logged(conn, caplo
     ],
 )
 async def test_ensure_warns_only_of_another_filter(conn, caplog, old, new, differs):
-    await conn.ensure_persistent(ALL, "g", filter=old)
+    await conn.ensure_persistent(ALL, "g", PersistentSettings(start_from=START), filter=old)
     for update, retries in [(False, 10), (True, 10), (True, 3)]:
         caplog.clear()
-        settings = PersistentSettings(max_retry_count=retries)
+        settings = PersistentSettings(start_from=START, max_retry_count=retries)
         assert not await conn.ensure_persistent(ALL, "g", settings, filter=new, update=update)
         assert ["but you asked for" in text for text in caplog.messages] == [True] * differs
 

@@ -93,7 +93,7 @@ async def waiting(start_server):
     ("version", "user"), [("4.1.1", None), slow("3.9.4", None), slow("5.0", OPS), slow("26.1", OPS)]
 )
 async def test_a_group_resumes_at_its_checkpoint_whatever_its_workers_ask_for(
-    start_server, nodes, version, user, start, caplog
+    start_server, nodes, caplog, *, version, user, start
 ):
     old, new = await start_server(), await start_server(version)
     await old.append("orders", new_events(4))
@@ -320,7 +320,7 @@ async def test_settings_that_cannot_be_read_are_reported(waiting, nodes, is_mark
     ("before", "after", "numbers"),
     [(2, END, []), (2, START, [0, 1, 2]), (END, START, [0, 1, 2]), (START, 1, [1, 2]), (END, END, [])],
 )
-async def test_a_move_is_carried_out_and_logged(start_server, version, before, after, numbers, caplog):
+async def test_a_move_is_carried_out_and_logged(start_server, caplog, *, version, before, after, numbers):
     conn = await start_server(version)
     await conn.create_persistent("orders", "g", DEFAULTS.replace(start_from=before))
     await conn.append("orders", new_events(3))

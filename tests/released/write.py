@@ -402,7 +402,7 @@ async def export_groups(folder):
 
 
 async def store_start_marks(path):
-    """Cut over with two groups whose next event is number 1. Only one of them has a checkpoint on the source."""
+    """Cut over with two groups whose next event is number 1. Releases after 0.12.0 mark that start."""
     async with (
         open_node(port=None, version="23.10") as node,
         open_connection(node.settings, connect=node.connect) as source,
@@ -411,7 +411,7 @@ async def store_start_marks(path):
         await source.append("jobs", NewEvent("Old"))
         await source.create_persistent("jobs", "waiting")
         await source.create_persistent("jobs", "working", GROUP)
-        await source.append("jobs", [NewEvent("Handled"), NewEvent("Waiting")])
+        await source.append("jobs", [NewEvent("First"), NewEvent("Second")])
         await source.append("$persistentsubscription-jobs::working-checkpoint", NewEvent.json("Checkpoint", 1))
         await cut_over(source, target)
 
@@ -442,7 +442,6 @@ async def write(folder):
     if is_since_0_9:
         await store_snapshot(folder / "tags.db", sizes_on)
         await export_groups(folder)
-    if Path(trio_extreme.__file__).with_name("operations").joinpath("group_marks.py").exists():
         await store_start_marks(folder / "marks.db")
     async with opened(folder / "source.db", "4.1.1") as (node, conn):
         await fill(node, conn)
