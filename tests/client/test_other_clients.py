@@ -9,7 +9,7 @@ import pytest
 
 from tests.copying.helpers import consume, events
 from tests.support.other_clients import ODD_MEMBERS, store_metadata, stored_metadata, unchecked
-from trio_extreme import ALL, START, END, Acl, Credentials, Filter, InvalidArgument, NewEvent, PersistentSettings
+from trio_extreme import ALL, END, START, Acl, Credentials, Filter, InvalidArgument, NewEvent, PersistentSettings
 
 only_grpc = pytest.mark.parametrize("version", ["26.1"])
 OPS = Credentials("ops", "changeit")

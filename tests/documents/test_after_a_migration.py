@@ -51,13 +51,13 @@ class Shop:
 
     async def order(self, *numbers, stream=None):
         for number in numbers:
-            await self.conn.append(stream or f"order-{number}", NewEvent.json("Placed", number))
+            await self.conn.append(stream or f"order-{number}", NewEvent.json("Placed", {"n": number}))
         await self.node.wait_for_projections()
 
     def listener(self, store, table="sales", stream=ORDERS, **options):
         async def insert(event, db):
             if event.type == "Placed":
-                db.defer(f"INSERT INTO {table} VALUES ({event.json()})")  # noqa: S608 - our values
+                db.defer(f"INSERT INTO {table} VALUES ({event.json()['n']})")  # noqa: S608 - our values
 
         return Listener(self.conn, stream, insert, checkpoints=store, name=table, **options)
 
@@ -221,7 +221,7 @@ async def test_a_restored_group_keeps_its_waiting_events(old, new, backup):
             await each.ensure_persistent("orders", "mail", update=True)
             with trio.fail_after(TIMEOUT):
                 async with each.subscribe_persistent("orders", "mail") as events:
-                    assert (await anext(events)).json() == 2
+                    assert (await anext(events)).json() == {"n": 2}
 
 
 @dataclass
@@ -233,7 +233,7 @@ def charging(conn):
     payments = Aggregates(conn, EventTypes(Charged), initial=lambda: None, evolve=lambda state, _: state)
 
     async def charge(event, _db):
-        await payments.decide("payments", lambda _: [Charged(event.json())], cause=event)
+        await payments.decide("payments", lambda _: [Charged(event.json()["n"])], cause=event)
 
     return charge
 
