@@ -17,7 +17,7 @@ from typing import TypeAlias
 
 import trio
 
-from trio_extreme.copying.calls import retry
+from trio_extreme.copying.calls import retry, retry_on_leader
 from trio_extreme.copying.groups import Group
 from trio_extreme.copying.reading.servers import Server
 from trio_extreme.errors import CheckpointError, GroupNotFound, InvalidArgument, WrongExpectedVersion
@@ -62,8 +62,10 @@ class GroupLoader:
     async def mark_start(self, mark: StartMark) -> None:
         """Store the mark with which `ensure_persistent` keeps the start. Permissions that an operator has set stay."""
         stream = self._group.own_stream("checkpoint")
-        stored = await retry(self._conn.get_metadata, stream, require_master=True)
-        await retry(self._conn.update_metadata, stream, acl=stored.acl or MARK_ACL, custom={MARK_KEY: mark.to_json()})
+        conn = self._conn
+        stored = await retry_on_leader(conn, conn.get_metadata, stream, require_master=True)
+        custom = {MARK_KEY: mark.to_json()}
+        await retry_on_leader(conn, conn.update_metadata, stream, acl=stored.acl or MARK_ACL, custom=custom)
 
     async def forget_checkpoint(self) -> None:
         """Delete the checkpoint, which would beat `start_from`. It takes effect with `reload`."""

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TypeAlias
 
-from trio_extreme.copying.calls import retry, run_concurrently
+from trio_extreme.copying.calls import retry_on_leader, run_concurrently
 from trio_extreme.copying.consumers.group_loading import GroupLoader
 from trio_extreme.copying.consumers.group_starts import GroupStarts
 from trio_extreme.copying.consumers.late_starts import LateStarts
@@ -87,7 +87,8 @@ _NEIGHBOUR_PAGE = 20
 _BEFORE_MOVE = "stop the writers first, let the group's consumers finish on the source, and then cut over"
 _AFTER_RESTORE = (
     "to get them, delete the group after the last restore, and create it with its filter and `--start-from start` or"
-    " an earlier position; the group then also receives events that it has already handled"
+    " an earlier position; give its workers the same start_from; the group then also receives events that it has"
+    " already handled"
 )
 
 
@@ -202,8 +203,8 @@ class Placing:
     async def _note_neighbours(self, group: Group, existing: Group | None) -> None:
         start = None if existing is None else existing.stored_start
         if group.stored_start is None and isinstance(start, Position):
-            find = partial(_find_neighbour, self.pair, start)
-            self._neighbours[group.name] = await retry(find, backwards=True), await retry(find, backwards=False)
+            find = partial(retry_on_leader, self.pair.target.conn, _find_neighbour, self.pair, start)
+            self._neighbours[group.name] = await find(backwards=True), await find(backwards=False)
 
     def _is_between_neighbours(self, group: Group, creation: Position) -> bool:
         """Return whether a group on `$all` starts at its creation already. A translation would read both logs."""
