@@ -203,8 +203,10 @@ class Placing:
     async def _note_neighbours(self, group: Group, existing: Group | None) -> None:
         start = None if existing is None else existing.stored_start
         if group.stored_start is None and isinstance(start, Position):
-            find = partial(retry_on_leader, self.pair.target.conn, _find_neighbour, self.pair, start)
-            self._neighbours[group.name] = await find(backwards=True), await find(backwards=False)
+            find = partial(_find_neighbour, self.pair, start)
+            before = await retry_on_leader(self.pair.target.conn, find, backwards=True)
+            after = await retry_on_leader(self.pair.target.conn, find, backwards=False)
+            self._neighbours[group.name] = before, after
 
     def _is_between_neighbours(self, group: Group, creation: Position) -> bool:
         """Return whether a group on `$all` starts at its creation already. A translation would read both logs."""
