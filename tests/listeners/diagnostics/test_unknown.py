@@ -145,6 +145,30 @@ async def test_any_failed_request_makes_the_lag_unknown_until_one_succeeds(conn,
         assert (lag_of(listener), listener.status.last_error) == ((0, 0), None)
 
 
+async def test_an_idle_standby_keeps_asking_until_it_gets_an_answer(conn, node, seen, monkeypatch):
+    def fail(*_, **__):
+        raise ServerError("the index is broken")
+
+    options = {"checkpoints": MemoryCheckpoints(), "standby": True}
+    await conn.append("people", new_events(1))
+    async with (
+        as_shop(node) as shop,
+        running(listen(conn, seen, **options)),
+        running(standby := listen(shop, seen, **options)),
+    ):
+        await trio.sleep(5)
+        await conn.update_metadata("people", acl=Acl(read="$admins"))
+        node.faults.kill_connections()
+        await trio.sleep(10)
+        assert isinstance(standby.status.last_error, AccessDenied)
+        with monkeypatch.context() as patch:
+            patch.setattr(shop, "read_stream", fail)
+            await conn.update_metadata("people", acl=Acl(read="shop"))
+            await trio.sleep(5)
+        await trio.sleep(5)
+        assert lag_of(standby) == (0, 0)
+
+
 @pytest.mark.postgres
 @pytest.mark.slow
 @pytest.mark.parametrize("is_paused", [False, True])
