@@ -26,8 +26,7 @@ from trio_extreme import Credentials, NewAppend, NewEvent, Settings, blocking, c
 from trio_extreme.checkpoints.django import DjangoCheckpoints
 from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints
 from trio_extreme.embedded import User, open_node
-from trio_extreme.testing import serve_event_store
-from trio_extreme.testing.blocking import open_scratch_db
+from trio_extreme.testing import open_scratch_db, serve_event_store
 
 __all__ = ["dsn", "postgres"]
 
@@ -223,7 +222,7 @@ async def test_errors_about_stored_data(autojump_clock, version):
             with reported(te.BadRequest):
                 await read(TRIO, conn.read_all(filter=te.Filter.by_index("$idx-missing")))
         else:
-            async with conn.transaction("orders") as transaction:
+            async with conn.transaction("orders", expected=te.ANY) as transaction:
                 await transaction.write(EVENT())
             with reported(te.InvalidTransaction):
                 await transaction.write(EVENT())
@@ -297,6 +296,19 @@ async def test_a_connection_that_fails_while_the_password_is_sent(autojump_clock
         async with te.open_admin(settings, connect=connect) as admin:
             with reported(te.TrioExtremeError):
                 await admin.reset_password("jane", OTHER)
+            with reported((trio.TooSlowError, te.ConnectionLost)), trio.fail_after(0.5):
+                await admin.reset_password("jane", OTHER)
+
+
+@each_protocol
+async def test_an_open_connection_that_breaks_while_a_call_is_sent(autojump_clock, version):
+    async def connect(host, port):
+        return Failing(await node.connect(host, port), lambda data: b"orders" in data, is_stuck=False)
+
+    opening = open_node(port=None, version=version, users=USERS)
+    async with opening as node, te.open_connection(node.settings, connect=connect) as conn:
+        with reported(te.TemporaryError):
+            await conn.delete_stream("orders", expected=te.ANY)
 
 
 # --- Admin
@@ -466,7 +478,7 @@ def test_a_pickled_store_whose_driver_is_missing(monkeypatch):
 
 
 @pytest.mark.parametrize("kind", ["text", "function", "invalid result", "failing function"])
-def test_a_database_that_cannot_be_reached(kind):
+async def test_a_database_that_cannot_be_reached(kind):
     address = f"postgresql://shop:{PASSWORD}@127.0.0.1:{free_port()}/shop"
     given = {
         "text": address,
@@ -474,8 +486,8 @@ def test_a_database_that_cannot_be_reached(kind):
         "invalid result": partial(str, f"host=127.0.0.1;password={PASSWORD}"),
         "failing function": partial(int, PASSWORD),
     }
-    with reported(te.CheckpointError), open_scratch_db(te.PostgresCheckpoints(given[kind])):
-        pass
+    with reported(te.CheckpointError):
+        await enter(TRIO, open_scratch_db(te.PostgresCheckpoints(given[kind])))
 
 
 @pytest.mark.slow
