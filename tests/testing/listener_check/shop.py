@@ -1,6 +1,8 @@
 """The events, the table and the listeners that the tests of `check_listener` share."""
 
-from trio_extreme import ALL, Filter, Listener, NewEvent
+import trio
+
+from trio_extreme import ALL, Filter, Listener, NewEvent, run_listeners
 
 TABLE = "CREATE TABLE IF NOT EXISTS totals (name TEXT PRIMARY KEY, n INTEGER)"
 ADD = "INSERT INTO totals VALUES ('tea', 1) ON CONFLICT (name) DO UPDATE SET n = totals.n + 1"
@@ -23,3 +25,12 @@ def access_to(state):
 
 async def add(event, db):
     await db.execute(ADD)
+
+
+async def listen(conn, make, events):
+    for stream, event in events:
+        await conn.append(stream, event)
+    listener = make(conn)
+    with trio.fail_after(60):
+        async with run_listeners(listener):
+            await listener.catch_up()

@@ -3,21 +3,24 @@
 import subprocess
 import sys
 from ast import literal_eval
+from contextlib import nullcontext
+from dataclasses import dataclass
 from itertools import count
 
 import pytest
 import trio
 
-from tests.testing.listener_check.shop import ADD, SELECT, TABLE, TOTALS, access_to, add, factory, orders
+from tests.testing.listener_check.shop import ADD, SELECT, TABLE, TOTALS, access_to, add, factory, listen, orders
 from trio_extreme import (
+    Aggregates,
     DeadLetter,
+    EventTypes,
     FileCheckpoints,
     MemoryCheckpoints,
     NewEvent,
     PostgresCheckpoints,
     Retry,
     SqliteCheckpoints,
-    run_listeners,
 )
 from trio_extreme.testing import check_listener
 
@@ -41,15 +44,6 @@ async def reported_rows(disturbance, make, events, **access):
     with pytest.raises(AssertionError) as failure:
         await check_listener(make, events, **TOTALS | access)
     return rows_in(str(failure.value), disturbance)
-
-
-async def listen(conn, make, events):
-    for stream, event in events:
-        await conn.append(stream, event)
-    listener = make(conn)
-    with trio.fail_after(60):
-        async with run_listeners(listener):
-            await listener.catch_up()
 
 
 async def rows_of(store):
@@ -161,6 +155,59 @@ async def test_partitions_lose_an_update(conn, dsn):
     has_read.update({"order-1": trio.Event(), "order-2": trio.Event()})
     await listen(conn, make, orders(1, 2))
     assert reported == await rows_of(store) == [("tea", 1)]
+
+
+@pytest.mark.slow
+@pytest.mark.postgres
+async def test_inserting_a_missing_row_does_not_lock_an_existing_one(conn, dsn):
+    store = PostgresCheckpoints(dsn, setup=TABLE)
+    has_read = {}
+
+    async def handle(event, db):
+        # Only the check's locks keep the first call from writing before the second begins.
+        await trio.sleep(0.1 if event.stream == "order-2" else 0)
+        await db.execute("INSERT INTO totals VALUES ('tea', 0) ON CONFLICT DO NOTHING")
+        [(_, total)] = await db.fetchall(SELECT)
+        has_read.get(event.stream, trio.Event()).set()
+        for each in has_read.values():
+            await each.wait()
+        await db.execute("UPDATE totals SET n = %s", [total + 1])
+
+    make = factory(handle, store, partitions=16)
+    reported = await reported_rows("overlap", make, orders(1, 1, 2), skip=["restart", "rollback", "order"])
+    await listen(conn, make, orders(1))
+    has_read.update({"order-1": trio.Event(), "order-2": trio.Event()})
+    await listen(conn, make, orders(1, 2))
+    assert reported == await rows_of(store) == [("tea", 2)]
+
+
+@dataclass
+class Billed:
+    order: str
+
+
+@pytest.mark.parametrize("has_cause", [False, True])
+@pytest.mark.parametrize("kind", [FileCheckpoints, SqliteCheckpoints])
+async def test_a_workflow_without_a_table_needs_a_cause(conn, tmp_path, kind, has_cause):
+    crashes = []
+
+    def make(conn):
+        bills = Aggregates(conn, EventTypes(Billed), initial=lambda: None, evolve=lambda state, event: None)
+
+        async def bill(event, *db):
+            await bills.decide("bills", lambda _: [Billed(event.stream)], cause=event if has_cause else None)
+            if crashes:
+                raise crashes.pop()
+
+        return factory(bill, kind(tmp_path / "billing"))(conn)
+
+    with nullcontext() if has_cause else pytest.raises(AssertionError, match="2 events instead of 1"):
+        await check_listener(make, orders(1), read=lambda *db: None, reset=lambda *db: None)
+    crashes.append(MemoryError())
+    with pytest.raises(MemoryError):
+        await listen(conn, make, orders(1))
+    await listen(conn, make, [])
+    assert len([each async for each in conn.read_stream("bills")]) == (1 if has_cause else 2)
 
 
 async def test_concurrent_calls_lose_an_update(conn):

@@ -2,6 +2,8 @@
 
 import importlib
 import signal
+import subprocess
+import sys
 import threading
 from contextlib import suppress
 
@@ -87,3 +89,36 @@ def test_a_handler_that_cannot_be_interrupted_is_logged(caplog):
         trio.run(lambda: testing.check_listener(factory(handle, MemoryCheckpoints()), orders(2), **access_to([])))
     assert HUNG in caplog.text
     assert not isinstance(failure.value.__cause__, trio.TrioInternalError)
+
+
+WITH_ALARM = """
+import signal, sys
+import trio
+from trio_extreme import Listener, NewEvent, PostgresCheckpoints, SqliteCheckpoints
+from trio_extreme.testing import check_listener
+
+def time_out(*_):
+    raise BaseException("Timeout")
+
+async def handle(event, db):
+    await db.execute("SELECT 1")
+    signal.alarm(1)
+    await trio.sleep_forever()
+
+async def main():
+    store = PostgresCheckpoints(sys.argv[1]) if sys.argv[1] else SqliteCheckpoints("shop.db")
+    make = lambda conn: Listener(conn, "orders", handle, checkpoints=store)
+    await check_listener(make, [("orders", NewEvent("Placed"))], read=lambda db: [], reset=lambda db: None)
+
+signal.signal(signal.SIGALRM, time_out)
+trio.run(main)
+"""
+
+
+@needs_signals
+@pytest.mark.parametrize("database", ["sqlite", pytest.param("postgres", marks=pytest.mark.postgres)])
+def test_the_process_exits_after_the_alarm_of_pytest_timeout(database, tmp_path, request):
+    command = [sys.executable, "-c", WITH_ALARM, request.getfixturevalue("dsn") if database == "postgres" else ""]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode == 1, done.stderr
+    assert "Timeout" in done.stderr

@@ -5,7 +5,7 @@ from itertools import count
 import pytest
 import trio
 
-from tests.testing.listener_check.shop import ADD, SELECT, TABLE, TOTALS, access_to, add, factory, orders
+from tests.testing.listener_check.shop import ADD, SELECT, TABLE, TOTALS, access_to, add, factory, listen, orders
 from trio_extreme import (
     STOP,
     DeadLetter,
@@ -72,6 +72,39 @@ async def test_data_prevents_the_reset_unless_it_is_declared(store):
         await check_listener(make, orders(1), **TOTALS, initial=[("tea", 1)])
 
 
+@pytest.mark.postgres
+async def test_a_second_query_in_a_text_does_not_expose_real_rows_to_reset(dsn, event_store_connection):
+    store = PostgresCheckpoints(dsn, setup=f"{TABLE}; CREATE TABLE IF NOT EXISTS empty (n INT)")
+    await listen(event_store_connection, factory(add, store), orders(1))
+    queries = ["TABLE empty", SELECT]
+    for read, problem in [("; ".join(queries), "a single query"), (queries, "shows data")]:
+        with pytest.raises(InvalidArgument, match=problem):
+            await check_listener(
+                lambda conn: Listener(conn, "order-1", add, checkpoints=store), orders(1), **TOTALS | {"read": read}
+            )
+    async with store.begin("reader") as db:
+        assert await db.fetchall(SELECT) == [("tea", 1)]
+
+
+@pytest.mark.postgres
+async def test_other_semicolons_begin_no_second_query(dsn):
+    read = r"""SELECT n AS ";", ';', E'\';', $x$;$x$ /* /* ; */ ; */ FROM totals;; -- the end; really"""
+    await check_listener(factory(add, PostgresCheckpoints(dsn, setup=TABLE)), orders(1), **TOTALS | {"read": read})
+
+
+async def test_appends_excuse_neither_a_query_that_never_changes_nor_a_store_that_repeats_no_event(store):
+    def make(conn, store=store):
+        async def handle(event, *db):
+            await conn.append("invoices", NewEvent("Billed", id=event.id))
+
+        return factory(handle, store)(conn)
+
+    with pytest.raises(InvalidArgument, match="none changes"):
+        await check_listener(make, orders(1), **TOTALS)
+    with pytest.raises(InvalidArgument, match="MemoryCheckpoints"):
+        await check_listener(lambda conn: make(conn, MemoryCheckpoints()), orders(1), read=nothing, reset=nothing)
+
+
 @pytest.mark.parametrize(
     ("change", "problem"),
     [
@@ -87,6 +120,8 @@ async def test_data_prevents_the_reset_unless_it_is_declared(store):
         ({"read": lambda db: (row for row in [])}, "generator"),
         ({"read": lambda db: [object()]}, "plain values"),
         ({"read": "SELECT 0"}, "none changes"),
+        ({"read": lambda db: None}, "none changes"),
+        ({"read": [SELECT, f"{SELECT}; {SELECT}"]}, "a single query"),
         ({"read": "SELECT random() FROM totals"}, "undisturbed builds differ"),
         ({"reset": lambda db: None}, "after reset"),
     ],

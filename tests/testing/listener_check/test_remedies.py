@@ -2,11 +2,12 @@
 
 from collections import Counter
 from contextlib import nullcontext
+from itertools import count
 
 import pytest
 
 from tests.testing.listener_check.shop import TABLE, access_to, add, factory, orders
-from trio_extreme import FileCheckpoints, GroupListener, MemoryCheckpoints, SqliteCheckpoints
+from trio_extreme import FileCheckpoints, GroupListener, InvalidArgument, MemoryCheckpoints, SqliteCheckpoints
 from trio_extreme.testing import check_listener
 
 
@@ -58,6 +59,22 @@ async def test_a_plain_listener_or_a_common_key_keeps_the_order(remedy):
         await check_listener(factory(handle, MemoryCheckpoints(), concurrency=2), events, **access_to(latest))
     make = factory(handle, MemoryCheckpoints(), **remedy)
     assert await checked_result(make, events, latest) == {0: "order-2", 1: "order-2"}
+
+
+async def test_the_time_of_the_event_replaces_the_clock(tmp_path):
+    store = FileCheckpoints(tmp_path / "shop.json")
+    clock = count()
+    times = {}
+
+    async def store_clock(event):
+        times[event.stream] = next(clock)
+
+    async def store_created(event):
+        times[event.stream] = event.created
+
+    with pytest.raises(InvalidArgument, match=r"event\.created"):
+        await checked_result(factory(store_clock, store), orders(1, 2), times)
+    assert len(await checked_result(factory(store_created, store), orders(1, 2), times)) == 2
 
 
 async def test_an_idempotent_effect_outside_the_database_survives_a_rollback(tmp_path):
