@@ -150,6 +150,7 @@ async def test_a_listener_on_a_follower_raises(scene, seen, source, route):
         assert await stays_on_follower(conn, scene)
 
 
+@pytest.mark.slow
 async def test_a_hundred_subscriptions_share_one_connection_and_the_credentials(scene):
     async def get_credentials():
         calls.append(None)
