@@ -2,6 +2,7 @@
 
 import re
 import ssl
+from contextlib import suppress
 
 import pytest
 import trio
@@ -40,6 +41,15 @@ def test_a_service_gets_a_user_of_its_own(start_server, tmp_path, monkeypatch):
         async with open_connection(Settings.from_env()) as conn:
             return (await conn.append("greetings", NewEvent("Hello"))).last
 
-    assert [trio.run(append_as, login, "n@w/secret") for login in ("shop", "ops", "admin")] == [0, 1, 2]
-    with pytest.raises(NotAuthenticated):
-        trio.run(append_as, "ops", "changeit")
+    async def append_with_new_password(login):
+        # Like a server, the node keeps the old password in its cache for a moment.
+        with trio.fail_after(30):
+            while True:
+                with suppress(NotAuthenticated):
+                    return await append_as(login, "n@w/secret")
+                await trio.sleep(0.1)
+
+    assert [trio.run(append_with_new_password, login) for login in ("shop", "ops", "admin")] == [0, 1, 2]
+    for login in ("ops", "admin"):
+        with pytest.raises(NotAuthenticated):
+            trio.run(append_as, login, "changeit")

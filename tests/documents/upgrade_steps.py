@@ -1,4 +1,4 @@
-"""Takes SQL, commands and options from the upgrade guide and the advisories, so that a test runs what a reader would copy."""
+"""Takes SQL, commands and options from the upgrade guide and the advisories, so that a test runs what readers copy."""
 
 import re
 
