@@ -5,7 +5,7 @@ import ssl
 import sys
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from importlib.util import find_spec
@@ -309,6 +309,57 @@ async def test_an_open_connection_that_breaks_while_a_call_is_sent(autojump_cloc
     async with opening as node, te.open_connection(node.settings, connect=connect) as conn:
         with reported(te.TemporaryError):
             await conn.delete_stream("orders", expected=te.ANY)
+
+
+@each_protocol
+async def test_an_error_of_the_program_keeps_its_variables_while_a_call_is_stuck(autojump_clock, version):
+    async def connect(host, port):
+        return Failing(await node.connect(host, port), lambda data: b"orders" in data, is_stuck=True)
+
+    def fail(item):
+        raise KeyError(item)
+
+    async def serve():
+        async with te.open_connection(node.settings, connect=connect) as conn:
+            with trio.move_on_after(0.5):
+                await conn.last_number("orders")
+            fail("tea")
+
+    async with open_node(port=None, version=version, users=USERS) as node:
+        with reported(KeyError) as raised:
+            await serve()
+    *_, (frame, _) = walk_tb(raised.value.__traceback__)
+    assert frame.f_locals == {"item": "tea"}
+
+
+async def test_a_task_that_has_caught_the_error_of_a_send_keeps_running(autojump_clock):
+    shared = trio.BrokenResourceError()
+    has_sent = trio.Event()
+    finished = []
+
+    def should_fail(data):
+        if b"orders" in data:
+            raise shared
+        return False
+
+    async def connect(host, port):
+        return Failing(await node.connect(host, port), should_fail, is_stuck=False)
+
+    async def bystander():
+        with suppress(trio.BrokenResourceError):
+            raise shared
+        await has_sent.wait()
+        finished.append("bystander")
+
+    opening = open_node(port=None, version="5.0", users=USERS)
+    async with opening as node, te.open_connection(node.settings, connect=connect) as conn:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(bystander)
+            await trio.testing.wait_all_tasks_blocked()
+            with reported(te.TemporaryError):
+                await conn.delete_stream("orders", expected=te.ANY)
+            has_sent.set()
+    assert finished == ["bystander"]
 
 
 # --- Admin
