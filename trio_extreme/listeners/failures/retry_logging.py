@@ -11,7 +11,7 @@ import trio
 
 from trio_extreme.listeners.diagnostics.stalls import HANDLER, Waits, describe
 from trio_extreme.listeners.failures.exception_log import HandlerErrors, failed_step
-from trio_extreme.listeners.failures.tracebacks import format_traceback
+from trio_extreme.listeners.failures.tracebacks import format_traceback, identify_cause
 from trio_extreme.net.reminders import FIRST_REMINDER, Reminder
 from trio_extreme.operations.base import UNAVAILABLE
 
@@ -92,7 +92,7 @@ class Retries:
     def note(self, wait: object, given: object, error: Exception, retries: int) -> None:
         """Note that the call for `given` has failed, after this many retries. `wait` is the call's key in `Waits`."""
         self._waits.reword(wait, f"{HANDLER}, where attempt {retries + 1} has raised {type(error).__name__}")
-        cause = format_traceback(error)
+        cause = identify_cause(error)
         quiet = trio.current_time() - self._failed_at
         self._failed_at = trio.current_time()
         if self._series is None or (not retries and quiet >= FIRST_REMINDER):
@@ -102,7 +102,7 @@ class Retries:
             return
         msg = f"%s retries %s, whose {failed_step(given, error)} raised %s\n%s\n%s"
         hint = self._errors.hint(given, error)
-        logger.warning(msg, self._waits.who, describe(given), type(error).__name__, cause, hint)
+        logger.warning(msg, self._waits.who, describe(given), type(error).__name__, format_traceback(error), hint)
 
 
 class Tracebacks:
@@ -114,10 +114,11 @@ class Tracebacks:
         self._series: _Series | None = None
 
     def note(self, event: object, error: Exception) -> None:
-        cause = format_traceback(error)
+        cause = identify_cause(error)
         if self._series is None:
             self._series = _Series(cause)
         elif not self._series.is_to_be_logged(cause):
             return
         msg = f"%s has the dead letter %s, whose {failed_step(event, error)} raised %s\n%s\n%s"
-        logger.warning(msg, self._who, event, type(error).__name__, cause, self._errors.hint(event, error))
+        hint = self._errors.hint(event, error)
+        logger.warning(msg, self._who, event, type(error).__name__, format_traceback(error), hint)

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from traceback import format_tb
+from traceback import format_tb, walk_tb
 from types import TracebackType
 
 from trio_extreme.checkpoints.sql.origins import format_origin
 
+_PACKAGE = "trio_extreme."
 _OWN_MODULES = "trio_extreme.listeners."
 
 _MAX_CHAIN = 5
@@ -21,6 +22,20 @@ def format_traceback(error: BaseException) -> str:
         frames = "".join(format_tb(_without_own_frames(each.__traceback__)))
         parts.append(f"Traceback (most recent call last):\n{frames}{type(each).__name__}{format_origin(each)}")
     return "\n\nThat led to:\n\n".join(reversed(parts))
+
+
+def identify_cause(error: BaseException) -> str:
+    """Return a text that is equal for errors with the same types and the same lines of the program.
+
+    The library's lines are left out, because they differ, for example, if a statement has waited for a lock.
+    """
+    parts: list[str] = []
+    for each in _chain(error):
+        parts.append(f"{type(each).__name__}{format_origin(each)}")
+        for frame, line in walk_tb(each.__traceback__):
+            if not frame.f_globals.get("__name__", "").startswith(_PACKAGE):
+                parts.append(f"{frame.f_code.co_filename}:{line}")
+    return "\n".join(parts)
 
 
 def deferred_at(error: BaseException) -> str:
