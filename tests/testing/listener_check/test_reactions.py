@@ -95,6 +95,23 @@ async def test_an_event_that_comes_early(event_store_connection, dsn, failure, o
     assert await count_children() == (expected == "retries")
 
 
+@pytest.mark.slow
+@pytest.mark.postgres
+@pytest.mark.parametrize("retries", [0, 10])
+async def test_a_conflict_of_optimistic_locking_needs_a_retry(event_store_connection, dsn, retries):
+    store = PostgresCheckpoints(dsn, setup="CREATE TABLE IF NOT EXISTS counts (id INT PRIMARY KEY, n INT)")
+
+    async def handle(event, db):
+        await db.execute("INSERT INTO counts VALUES (1, 0) ON CONFLICT DO NOTHING")
+        ((count,),) = await db.fetchall("SELECT n FROM counts")
+        if not await db.execute("UPDATE counts SET n = n + 1 WHERE n = %s", [count]):
+            raise LookupError
+
+    make = factory(handle, store, partitions=2, on_error=Retry(retries, then=Skip()) if retries else Skip())
+    with nullcontext() if retries else pytest.raises(AssertionError, match=VERDICTS["drops"]):
+        await check_listener(make, orders(1, 2, 3), read="TABLE counts", reset="DELETE FROM counts")
+
+
 async def test_a_stop_is_reported_with_its_error_and_retry_is_the_remedy(event_store_connection):
     seen = []
 

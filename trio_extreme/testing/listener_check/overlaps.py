@@ -20,15 +20,17 @@ _OVERLAP_TIME = 2.0
 
 
 class _Call:
-    def __init__(self, player: Player, event: Event, session: Session | None) -> None:
+    def __init__(self, player: Player, event: Event, session: Session | None, *, is_overlap: bool) -> None:
         self.event = event
         #: None until the call has ended.
         self.is_done: bool | None = None
         self._player = player
         self._session = session
+        self._is_overlap = is_overlap
 
     async def run(self, before_commit: BeforeCommit | None = None) -> None:
-        self.is_done = await self._player.try_handle(copy(self.event), before_commit, self._session)
+        event = copy(self.event)
+        self.is_done = await self._player.try_handle(event, before_commit, self._session, is_overlap=self._is_overlap)
 
     async def until_ended_or_blocked(self) -> None:
         observer = self._player.model.session
@@ -70,4 +72,5 @@ async def handle_at_once(player: Player, *events: Event) -> list[Event]:
 
 async def _prepare(player: Player, events: tuple[Event, ...]) -> list[_Call]:
     sessions = (player.session, await player.get_second_session())
-    return [_Call(player, event, session) for event, session in zip(events, sessions, strict=False)]
+    pairs = zip(events, sessions, strict=False)
+    return [_Call(player, event, session, is_overlap=len(events) > 1) for event, session in pairs]
