@@ -352,13 +352,16 @@ async def test_a_task_that_has_caught_the_error_of_a_send_keeps_running(autojump
         finished.append("bystander")
 
     opening = open_node(port=None, version="5.0", users=USERS)
-    async with opening as node, te.open_connection(node.settings, connect=connect) as conn:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(bystander)
-            await trio.testing.wait_all_tasks_blocked()
-            with reported(te.TemporaryError):
-                await conn.delete_stream("orders", expected=te.ANY)
-            has_sent.set()
+    async with (
+        opening as node,
+        te.open_connection(node.settings, connect=connect) as conn,
+        trio.open_nursery() as tasks,
+    ):
+        tasks.start_soon(bystander)
+        await trio.testing.wait_all_tasks_blocked()
+        with reported(te.TemporaryError):
+            await conn.delete_stream("orders", expected=te.ANY)
+        has_sent.set()
     assert finished == ["bystander"]
 
 

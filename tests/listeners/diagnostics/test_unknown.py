@@ -101,6 +101,23 @@ async def test_an_outage_is_no_refusal(conn, node, seen, caplog):
         assert (lag_of(standby), standby.status.last_error, denials(caplog)) == ((0, 0), None, [])
 
 
+@pytest.mark.parametrize("down", [0.3, 1, 1.4, 2.2, 3, 4.6])
+async def test_a_server_that_starts_behind_a_proxy_is_no_refusal(seen, caplog, down, autojump_clock):
+    async with open_shop_node("26.1") as node:
+        proxy = node.faults.proxy()
+        async with open_connection(node.settings, connect=proxy.connect) as conn:
+            listener = listen(conn, seen)
+            async with running(listener):
+                await listener.reached(await conn.append("people", new_events(1)))
+                await listener.pause()
+                for _ in range(2):
+                    await trio.sleep(5)
+                    node.faults.restart(down=down)
+                    node.faults.starting()
+                    await trio.sleep(20)
+                assert (lag_of(listener), listener.status.last_error, denials(caplog)) == ((0, 0), None, [])
+
+
 async def test_a_paused_listener_whose_login_is_refused_has_an_unknown_lag(conn, node, seen, caplog):
     async with as_shop(node) as shop, running(listener := listen(shop, seen)):
         await listener.reached(await conn.append("people", new_events(1)))
