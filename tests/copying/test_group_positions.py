@@ -310,6 +310,7 @@ async def test_settings_that_cannot_be_read_are_reported(waiting, nodes, is_mark
         assert await start_worker(conn) == ([2, 3, 4] if is_marked else [])
     assert codes(caplog) == ["group-settings-unknown"]
     assert ("unknown whether a cut-over" in caplog.text) is not is_marked
+    assert ("undoes a later update_persistent" in caplog.text) is is_marked
 
 
 # --- groups without a mark
