@@ -9,6 +9,7 @@ import trio
 from tests.bridge.using import until
 from tests.support.apis import each_api
 from tests.support.helpers import new_events
+from tests.support.systems import WINDOWS
 from trio_extreme import CheckpointError, Listener, NewEvent, SqliteCheckpoints, run_listeners
 from trio_extreme.checkpoints.sql.write_queue import WriteQueue
 from trio_extreme.checkpoints.threads import run_inline
@@ -68,6 +69,40 @@ async def test_all_listeners_give_up_together_if_the_file_stays_locked(conn, pat
                 await nursery.start(run_until_failure, writer(conn, store, name))
             rival.execute("BEGIN IMMEDIATE")
             await conn.append("people", new_events(1))
+
+
+async def test_a_listener_passes_one_that_waits_for_an_attached_database(conn, path, autojump_clock):
+    archive = path.with_name("archive.db")
+    archiving = SqliteCheckpoints(path, setup=f"{SETUP}; ATTACH '{archive}' AS archive")
+    other = writer(conn, SqliteCheckpoints(path, setup=SETUP), "other", stream="orders")
+    with (
+        closing(sqlite3.connect(archive, isolation_level=None)) as job,
+        closing(sqlite3.connect(path, isolation_level=None)) as rival,
+    ):
+        async with run_listeners(writer(conn, archiving, "archiving"), other) as running:
+            job.execute("BEGIN IMMEDIATE")
+            await conn.append("people", new_events(1))
+            await trio.sleep(0.3)
+            rival.execute("BEGIN IMMEDIATE")
+            written = await conn.append("orders", new_events(1))
+            await trio.sleep(0.1)
+            rival.rollback()
+            try:
+                with trio.fail_after(2):
+                    await other.reached(written)
+            finally:
+                job.rollback()
+            await running.settle()
+    assert sorted(rows_in(path)) == [("archiving", 0), ("other", 0)]
+
+
+@pytest.mark.skipif(WINDOWS, reason="Windows limits the length of the whole path")
+async def test_the_name_of_a_file_may_be_too_long_for_a_lock_file(conn, tmp_path, autojump_clock):
+    path = tmp_path / ("x" * 244)
+    listener = writer(conn, SqliteCheckpoints(path, setup=SETUP), "people", seconds=0.2)
+    async with run_listeners(listener):
+        await listener.reached(await conn.append("people", new_events(5)))
+    assert len(rows_in(path)) == 5
 
 
 async def test_a_listener_gives_up_behind_one_whose_first_statement_hangs(conn, path, autojump_clock):

@@ -3,7 +3,8 @@
 SQLite has no queue: a writer that finds the file locked can only try again. It rarely hits the gap between two
 transactions of a listener with a backlog, and the attempts of many writers delay the one that has the lock.
 
-Rule 1: of the sessions of one run that wait for a file, only the first tries again.
+Rule 1: of the sessions of one run that wait for a file, only the first tries again often. The others try once in
+each `_LONG_WAIT`, because the first may wait for a database that it has attached.
 Rule 2: a session pauses between two transactions if another one waits, at most once in each `TURN`.
 Rule 3: a wait times out only if the queue has not advanced for the whole timeout, so a long queue stops nobody.
 Rule 4: other runs and processes cannot see the queue. A session that has waited for long locks a file to tell them.
@@ -48,7 +49,7 @@ class WriteQueue:
 
     async def give_way(self, run_sync: RunSync) -> None:
         """Pause until the next attempt of a session that waits, if there is one."""
-        if self._waiting or (self._signal_path.exists() and await run_sync(self._is_signalled)):  # noqa: ASYNC910 - fast path
+        if self._waiting or (self._has_signal_file() and await run_sync(self._is_signalled)):  # noqa: ASYNC910 - fast path
             await trio.sleep(2 * _LONGEST_DELAY)
 
     async def retry(
@@ -69,22 +70,24 @@ class WriteQueue:
         self._waiting.append(is_first)
         self._waiting[0].set()
         try:
-            while not is_first.is_set() and trio.current_time() < deadline():
-                with trio.move_on_at(deadline()):
-                    await is_first.wait()
-            signal_at = trio.current_time() + _LONG_WAIT
+            signal_at = inf
             delay = _FIRST_DELAY
             while True:
+                with trio.move_on_at(min(trio.current_time() + _LONG_WAIT, deadline())):
+                    await is_first.wait()
                 # Waiting here, and not in SQLite, keeps no thread busy.
                 await trio.sleep(delay)
-                delay = min(2 * delay, _LONGEST_DELAY)
+                if is_first.is_set():
+                    signal_at = min(signal_at, trio.current_time() + _LONG_WAIT)
+                    delay = min(2 * delay, _LONGEST_DELAY)
                 try:
                     result = await attempt()
                 except Exception as error:
                     if not is_busy(error) or trio.current_time() >= deadline():
                         raise
                 else:
-                    self._advanced_at = trio.current_time()
+                    if is_first.is_set():
+                        self._advanced_at = trio.current_time()
                     return result
                 if trio.current_time() >= signal_at:
                     # Without the signal, the session can still get the lock by chance.
@@ -95,6 +98,12 @@ class WriteQueue:
             self._waiting.remove(is_first)
             if self._waiting:
                 self._waiting[0].set()
+
+    def _has_signal_file(self) -> bool:
+        # The name can be too long for the file system, although that of the database is not.
+        with suppress(OSError):
+            return self._signal_path.exists()
+        return False
 
     def _is_signalled(self) -> bool:
         signal = FileLock(self._signal_path)
