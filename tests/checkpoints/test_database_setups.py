@@ -235,12 +235,33 @@ def test_the_grants_of_the_manual_are_needed_and_enough(settings, shop, database
         listeners(settings, database.store, insert, ["own-aio"], standby=True) as replicas,
     ):
         until_at(replicas, 0)
-    for needed in ("pg_locks", "pg_database", "pg_stat_activity", "pg_stat_progress_copy", "FUNCTION set_config"):
+    views = ["pg_locks", "pg_database", "pg_stat_activity", "pg_stat_progress_copy"]
+    for needed in [*views, "FUNCTION set_config", "FUNCTION pg_has_role(name,text)"]:
         database.query(f"{grants} REVOKE ALL ON {needed} FROM shop")
         with listeners(settings, database.store, insert, ["own-aio"]) as (replica,):
             error = replica.until_failed()
         assert isinstance(error, CheckpointError)
-        assert needed.split()[-1] in str(error)
+        assert needed.split()[-1].partition("(")[0] in str(error)
+
+
+@pytest.mark.parametrize("options", [{}, {"partitions": 2, "concurrency": 1}], ids=str)
+def test_listeners_run_without_the_start_time_of_the_server(settings, shop, database, options):
+    database.query("REVOKE EXECUTE ON FUNCTION pg_postmaster_start_time FROM PUBLIC")
+    shop.append(2)
+    with listeners(settings, database.store, insert, **options) as replicas:
+        until_at(replicas, 1)
+    assert database.handled() == rows(STORES, 2)
+
+
+# --- encodings
+
+
+async def test_the_name_of_a_database_need_not_be_valid_in_its_encoding(dsn):
+    query(dsn, """CREATE DATABASE "Área" ENCODING 'WIN1252' LOCALE 'C' TEMPLATE template0""")
+    try:
+        assert await PostgresCheckpoints(dsn.replace("/postgres", "/%C3%81rea")).load("people") is None
+    finally:
+        query(dsn, 'DROP DATABASE "Área" WITH (FORCE)')
 
 
 # --- a database that moves
@@ -345,9 +366,9 @@ def test_each_store_refuses_two_poolers_in_transaction_mode(settings, shop, dsn,
     assert [left_behind(pooler) for pooler in poolers] == [[], []]
 
 
-async def test_four_poolers_are_refused_even_if_only_the_last_two_logins_meet(dsn, pgbouncer):
-    first, second, third, fourth = (port_of(pgbouncer("transaction")) for _ in range(4))
-    ports = chain([first, second, second, third], cycle([fourth]))
+async def test_poolers_are_refused_even_if_only_the_last_login_meets_the_first(dsn, pgbouncer):
+    first, second = (port_of(pgbouncer("transaction")) for _ in range(2))
+    ports = chain([first], [second] * 8, cycle([first]))
     with relaying(dsn, Balancer(ports)) as balancer, pytest.raises(CheckpointError, match=REFUSAL):
         await PostgresCheckpoints(f"{balancer.dsn}?sslmode=disable").load("people")
 
@@ -373,6 +394,13 @@ def test_each_store_runs_behind_two_poolers_in_session_mode(settings, shop, dsn,
     assert sorted(shop.query("SELECT * FROM handled")) == rows(STORES, role="tester")
 
 
+async def test_the_search_for_poolers_needs_only_one_further_session(database, pgbouncer):
+    address = pgbouncer("session", default_pool_size=30)
+    await PostgresCheckpoints(address).load("people")
+    sessions = database.query(f"SELECT {OTHERS} AND datname = 'postgres'")
+    assert len(sessions) == 2
+
+
 async def test_stores_with_one_address_search_for_poolers_once_a_minute(dsn, pgbouncer, monkeypatch):
     async def count_logins(stores):
         balancer.logins = 0
@@ -382,9 +410,9 @@ async def test_stores_with_one_address_search_for_poolers_once_a_minute(dsn, pgb
         return balancer.logins
 
     with relaying(dsn, Balancer(cycle([port_of(pgbouncer("session", default_pool_size=30))]))) as balancer:
-        assert await count_logins(10) == 10 * 2 + 4
+        assert await count_logins(10) == 10 * 2 + 8
         monkeypatch.setattr("trio_extreme.checkpoints.sql.postgres.heartbeat._SEARCH_INTERVAL", 0)
-        assert await count_logins(1) == 2 + 4
+        assert await count_logins(1) == 2 + 8
 
 
 # --- large results
