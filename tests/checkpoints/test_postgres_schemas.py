@@ -123,7 +123,7 @@ async def test_a_schema_can_have_any_name(conn, dsn):
 
 @needs_server
 async def test_a_role_that_owns_nothing_needs_the_grants_of_the_guide(conn, dsn):
-    (grants,) = [block for block in blocks_of("postgres", "sql") if "GRANT" in block]
+    (grants,) = [block for block in blocks_of("postgres", "sql") if "GRANT USAGE ON SCHEMA" in block]
     query(dsn, f"CREATE USER shop PASSWORD 'x'; {grants}")
 
     async def handle(event, db):

@@ -234,6 +234,8 @@ def command_lines():
 @pytest.mark.parametrize("line", sorted(set(command_lines())))
 def test_a_documented_command_line_is_valid(line, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    # A terminal would prompt for it.
+    monkeypatch.setenv("TRIO_EXTREME_NEW_PASSWORD", "new")
     (tmp_path / "backup.jsonl.gz").touch()
     command, words = commands, shlex.split(line)
     while below := getattr(command, "commands", None):
