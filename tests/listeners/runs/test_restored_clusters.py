@@ -280,7 +280,7 @@ async def test_by_default_the_leader_is_not_visited(scene, caplog):
     assert (scene.streams_to_leader, warnings_with(caplog, "")) == ([], [])
 
 
-async def test_closing_the_connection_ends_the_visit(scene, seen):
+async def test_closing_the_connection_ends_the_visit(scene, seen, caplog):
     async def catch_up(listener):
         with pytest.raises(ConnectionClosed):
             await listener.catch_up()
@@ -290,6 +290,7 @@ async def test_closing_the_connection_ends_the_visit(scene, seen):
         async with trio.open_nursery() as nursery, scene.open() as conn:
             nursery.start_soon(catch_up, await strict(conn, seen))
             await trio.sleep(1)
+    assert not warnings_with(caplog, "may only lag")
 
 
 # --- without a leader
