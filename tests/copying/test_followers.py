@@ -50,7 +50,7 @@ async def open_scene(version):
         open_connection(cluster.master.settings, connect=cluster.connect) as on_leader,
         open_connection(node.settings, connect=node.connect) as other,
     ):
-        with trio.fail_after(1000):
+        with trio.fail_after(1000):  # noqa: ASYNC100 - the test's block waits
             yield Scene(cluster, cluster.master, cluster.replicas[0], on_leader, node, other)
 
 

@@ -56,7 +56,10 @@ async def start_server(nodes, nursery):
             task_status.started(conn)
             await trio.sleep_forever()
 
-    return lambda version="23.10", *, projections=False: nursery.start(serve, version, projections)
+    async def start(version="23.10", *, projections=False):
+        return await nursery.start(serve, version, projections)
+
+    return start
 
 
 async def cut_over(source, target):

@@ -39,7 +39,7 @@ def hide(value: object) -> Any:
 
 def reveal(value: T | Secret[T]) -> T:
     """Return the value of a `Secret`, and anything else unchanged."""
-    return value.value if isinstance(value, Secret) else value
+    return value.value if isinstance(value, Secret) else value  # pyright: ignore[reportReturnType]
 
 
 def clears_locals(function: F) -> F:

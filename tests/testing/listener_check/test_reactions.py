@@ -82,7 +82,7 @@ async def test_an_event_that_comes_early(event_store_connection, dsn, failure, o
             await listener.run()
         ended.set()
 
-    with trio.fail_after(60):
+    with trio.fail_after(60):  # noqa: ASYNC912 - the nursery waits for the listener
         async with trio.open_nursery() as nursery:
             nursery.start_soon(run)
             if expected == "stops":

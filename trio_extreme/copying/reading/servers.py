@@ -195,7 +195,7 @@ class Server(Source):
             retry_on_leader,
             self.conn,
             collect,
-            self.conn.read_stream,
+            self.conn.read_stream,  # pyright: ignore[reportArgumentType]
             stream,
             start=start,
             count=count,
@@ -204,7 +204,7 @@ class Server(Source):
             require_master=self._on_leader,
         )
         try:
-            return await self._settled(stream, read) or ()  # pyright: ignore[reportArgumentType]
+            return await self._settled(stream, read) or ()  # pyright: ignore[reportArgumentType, reportReturnType]
         except (StreamDeleted, InvalidArgument):
             # Links can name streams and numbers that cannot be read, and `$all` has metadata but no events.
             return ()
