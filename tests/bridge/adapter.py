@@ -71,11 +71,6 @@ class OnTrio:
     def __repr__(self):
         return repr(self._target)
 
-    @property
-    def _engine(self):
-        """A copier exists only for Trio, and takes a connection's settings from here."""
-        return self._target._original._engine
-
     def __getattr__(self, name):
         member = getattr(self._target, name)
         if inspect.iscoroutinefunction(getattr(self._target._original, name)):

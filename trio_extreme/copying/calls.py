@@ -81,8 +81,6 @@ async def retry_on_leader(conn: Connection, call: Callable[P, Awaitable[T]], *ar
     Raises `StuckOnFollower` if a follower has rejected the call for `operation_timeout`. Until then, an election may
     make that node the leader. A connection that follows the leader of a cluster address never gets such a rejection.
     """
-    requests = conn._engine.requests  # noqa: SLF001 - programs give a copy nothing but connections
-    settings = requests.settings
     deadline = inf
 
     async def attempt() -> T:
@@ -90,10 +88,11 @@ async def retry_on_leader(conn: Connection, call: Callable[P, Awaitable[T]], *ar
         if deadline < inf:
             # At a single address, the connection follows a redirect for this request, but not for a read.
             with suppress(ServerError, *NO_ANSWER):
-                await requests.call(CheckLeader(ALL))
+                await conn._engine.requests.call(CheckLeader(ALL))  # noqa: SLF001 - no public call does that
         try:
             return await call(*args, **options)
         except NotMaster as error:
+            settings = conn._engine.settings  # noqa: SLF001 - programs give a copy nothing but connections
             deadline = min(deadline, trio.current_time() + settings.operation_timeout)
             if trio.current_time() < deadline:
                 raise
