@@ -11,6 +11,7 @@ import trustme
 from tests.cli.shell import run
 from tests.documents.pages import read_page
 from trio_extreme import NewEvent, NotAuthenticated, Settings, open_connection
+from trio_extreme.net.transport import default_context
 
 PAGE = read_page("connecting")
 URLS = re.findall(r"^\|.*\| `(\S+)` \|$", PAGE, re.MULTILINE)
@@ -23,13 +24,21 @@ def test_each_url_has_tls_and_a_login():
         assert (bool(settings.tls), settings.username) == (True, "shop"), url
 
 
-def test_a_service_gets_a_user_of_its_own(start_server, tmp_path, monkeypatch):
+@pytest.fixture
+def authority(tmp_path, monkeypatch):
+    """Return a CA that the system trusts. The library loads the system's CAs only once in each process."""
     authority = trustme.CA()
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
+    default_context.cache_clear()
+    yield authority
+    default_context.cache_clear()
+
+
+def test_a_service_gets_a_user_of_its_own(start_server, authority, monkeypatch):
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     authority.issue_cert("127.0.0.1").configure_cert(context)
-    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
     address = f"127.0.0.1:{start_server(version='26.1', http_tls=context).http_port}"
-    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
     monkeypatch.setenv("TRIO_EXTREME_PASSWORD", "changeit")
     monkeypatch.setenv("TRIO_EXTREME_NEW_PASSWORD", "n@w/secret")
     for line in re.findall(r"^trio-extreme (user .+)$", PAGE, re.MULTILINE):
