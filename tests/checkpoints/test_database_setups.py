@@ -7,6 +7,7 @@ import time
 from collections import Counter
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
+from importlib import metadata
 from itertools import chain, cycle
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -475,8 +476,10 @@ def test_the_warning_has_the_reason_for_which_the_server_has_ended_a_session(set
                 raise ValueError("the data of an event")
 
     calls = Counter()
-    # asyncpg discards what the server sends between two statements.
-    names = [name for name in STORES if name != "asyncpg" or moment in ("in a statement", "caught")]
+    # asyncpg discards what the server sends between two statements. Before 0.32, it always discards the reason.
+    is_new = [int(part) for part in metadata.version("asyncpg").split(".")[:2]] >= [0, 32]
+    keeps_reason = is_new and moment in ("in a statement", "caught")
+    names = [name for name in STORES if name != "asyncpg" or keeps_reason]
     shop.append(1)
     with listeners(settings, partial(database.store, timeout=10), handle, names) as replicas:
         until_at(replicas, 0)
@@ -498,10 +501,19 @@ def test_the_warning_has_the_reason_if_the_session_ends_in_a_deferred_statement(
     assert lacks_reason(caplog, OWN) == []
 
 
-def test_the_warning_has_the_reason_if_a_heartbeat_finds_the_session_ended(settings, shop, database, caplog):
+def test_the_warning_has_the_reason_if_a_heartbeat_finds_the_session_ended(
+    settings, shop, database, caplog, monkeypatch
+):
+    def end_idle_sessions():
+        # libpq can lose the reason if the end comes too close to a statement.
+        is_idle = "state = 'idle' AND now() - state_change BETWEEN '0.5 s' AND '1 s'"
+        database.query(f"SELECT pg_terminate_backend(pid) {OTHERS} AND datname = 'special' AND {is_idle}")
+        return not lacks_reason(caplog, names)
+
+    # Longer than the interval of the heartbeat, which would otherwise never be the first statement.
+    monkeypatch.setattr("trio_extreme.listeners.runs.transactions._WATCH_INTERVAL", 4)
     names = [name for name in STORES if name != "asyncpg"]
-    with listeners(settings, database.store, insert, names) as replicas:
+    with listeners(settings, partial(database.store, timeout=8), insert, names) as replicas:
         for replica in replicas:
             replica.until_in(LIVE)
-        database.query(f"SELECT pg_terminate_backend(pid) {OTHERS} AND datname = 'special'")
-        wait_until(lambda: not lacks_reason(caplog, names))
+        wait_until(end_idle_sessions)
