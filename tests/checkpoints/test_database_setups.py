@@ -157,6 +157,18 @@ def test_a_standby_with_an_assumed_role_replaces_a_frozen_replica(settings, shop
     assert database.handled() == rows(names, role="owners")
 
 
+@pytest.mark.parametrize("granted", ["pg_read_all_stats", "pg_signal_backend"])
+def test_a_role_that_may_only_see_or_only_end_sessions_replaces_a_frozen_replica(
+    settings, shop, database, caplog, granted
+):
+    database.query(f"ALTER ROLE shop SET role = owners; GRANT {granted} TO owners")
+    shop.append(1)
+    with database.frozen_replicas(STORES), listeners(settings, database.store, insert, standby=True) as replicas:
+        until_at(replicas, 0)
+    assert database.handled() == rows(STORES, role="owners")
+    assert not refusals(caplog)
+
+
 def test_a_role_that_may_end_all_sessions_is_kept_for_a_replica_with_another_login(settings, shop, database):
     database.query("CREATE ROLE other LOGIN NOINHERIT PASSWORD 'x' IN ROLE owners; ALTER ROLE other SET role = owners")
     database.query("GRANT pg_read_all_stats, pg_signal_backend TO owners")
@@ -237,7 +249,7 @@ def test_the_grants_of_the_manual_are_needed_and_enough(settings, shop, database
     ):
         until_at(replicas, 0)
     views = ["pg_locks", "pg_database", "pg_stat_activity", "pg_stat_progress_copy"]
-    for needed in [*views, "FUNCTION set_config", "FUNCTION pg_has_role(name,text)"]:
+    for needed in [*views, "FUNCTION set_config"]:
         database.query(f"{grants} REVOKE ALL ON {needed} FROM shop")
         with listeners(settings, database.store, insert, ["own-aio"]) as (replica,):
             error = replica.until_failed()
@@ -252,6 +264,17 @@ def test_listeners_run_without_the_start_time_of_the_server(settings, shop, data
     with listeners(settings, database.store, insert, **options) as replicas:
         until_at(replicas, 1)
     assert database.handled() == rows(STORES, 2)
+
+
+@pytest.mark.parametrize("role", ["shop", "owners"])
+def test_a_standby_takes_over_without_the_right_to_look_up_memberships(settings, shop, database, role):
+    for (function,) in database.query("SELECT CAST(oid AS regprocedure) FROM pg_proc WHERE proname = 'pg_has_role'"):
+        database.query(f"REVOKE EXECUTE ON FUNCTION {function} FROM PUBLIC")
+    database.query(f"REVOKE SELECT ON pg_roles, pg_auth_members FROM PUBLIC; ALTER ROLE shop SET role = {role}")
+    shop.append(1)
+    with database.frozen_replicas(STORES), listeners(settings, database.store, insert, standby=True) as replicas:
+        until_at(replicas, 0)
+    assert database.handled() == rows(STORES, role=role)
 
 
 # --- encodings
