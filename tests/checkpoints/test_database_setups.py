@@ -270,7 +270,8 @@ def test_listeners_run_without_the_start_time_of_the_server(settings, shop, data
 def test_a_standby_takes_over_without_the_right_to_look_up_memberships(settings, shop, database, role):
     for (function,) in database.query("SELECT CAST(oid AS regprocedure) FROM pg_proc WHERE proname = 'pg_has_role'"):
         database.query(f"REVOKE EXECUTE ON FUNCTION {function} FROM PUBLIC")
-    database.query(f"REVOKE SELECT ON pg_roles, pg_auth_members FROM PUBLIC; ALTER ROLE shop SET role = {role}")
+    database.query("REVOKE SELECT ON pg_roles, pg_auth_members FROM PUBLIC")
+    database.query(f"ALTER ROLE shop SET role = {role}")
     shop.append(1)
     with database.frozen_replicas(STORES), listeners(settings, database.store, insert, standby=True) as replicas:
         until_at(replicas, 0)
