@@ -140,7 +140,7 @@ def test_servers_show_no_timed_checkpoints_as_either_end_of_32_bits(shown, is_sa
     }
     page = json.dumps({"eventStreamId": "s", "groupName": "g", "config": config}).encode()
     update = UpdateGroup("s", "g", PersistentSettings(checkpoint_after_time=0), repeatable=True)
-    assert compare_page(update, page) == ("-1", is_same)
+    assert compare_page(update, page) == ("-1", {} if is_same else {"checkpoint_after_time": shown / 1000})
 
 
 async def test_starts_are_compared_as_the_server_has_them():

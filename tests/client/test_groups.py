@@ -86,11 +86,13 @@ async def test_a_group_deleted_before_the_update_is_created(nursery):
 @pytest.mark.parametrize(("answer", "error"), [(DENIED, AccessDenied), (INVALID, BadRequest)])
 async def test_a_refused_create_is_not_followed_by_an_update(answer, error):
     peer = Peer()
+    show_other_settings(peer)
     answer_all(peer, CREATE_GROUP, answer)
     async with open_to(peer) as conn:
         with pytest.raises(error):
             await conn.ensure_persistent("s", "g", update=True)
-    assert peer.commands() == [CREATE_GROUP]
+    # After a denial, the settings are read to see whether there is anything to do.
+    assert [command for command in peer.commands() if command != Command.READ_EVENT] == [CREATE_GROUP]
 
 
 async def test_create_and_update_share_one_deadline(nursery):
