@@ -22,8 +22,7 @@ _HINTS: dict[type[TrioExtremeError], str] = {
     errors.ConnectFailed: UNREACHABLE_HINT,
     errors.CertificateRefused: "the same command with ?tls_ca_file= or ?tls_server_name= in --url",
     errors.ConnectionLost: "the same command again when the server is back",
-    errors.NotAuthenticated: "the same command with the right password in TRIO_EXTREME_PASSWORD,"
-    " or another user in --url",
+    errors.NotAuthenticated: "the same command with the right password in {variable}, or another user in --url",
     errors.AccessDenied: "the same command with --url {admin}, or as another user who has this right",
     errors.WrongExpectedVersion: "trio-extreme read {stream} --backwards --count 1{flag}, which shows the last event",
     errors.StreamNotFound: "trio-extreme watch {stream}{flag}, which waits for the first event",
@@ -96,5 +95,6 @@ def _hint(error: TrioExtremeError, target: Target) -> str:
         group=quote(getattr(error, "group", "")),
         login=quote(getattr(error, "login", "")),
         flag=target.flag,
+        variable=target.variable,
         admin=target.url_for("admin"),
     )

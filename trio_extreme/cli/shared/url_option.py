@@ -1,4 +1,4 @@
-"""Which server, and as which user: `--url`, TRIO_EXTREME_URL, TRIO_EXTREME_PASSWORD, or a prompt for the password."""
+"""Which server, and as which user: `--url`, environment variables, a password file, or a prompt for the password."""
 
 from __future__ import annotations
 
@@ -14,8 +14,9 @@ from trio_extreme.cli.shared.closed_pipe import ClosedPipe
 from trio_extreme.cli.shared.options import Decorator, as_bad_parameter, combine, json_option
 from trio_extreme.cli.shared.output import is_given, stderr_is_terminal
 from trio_extreme.cli.shared.running import run
-from trio_extreme.cli.shared.target import FIRST_ATTEMPTS, PASSWORD, Target, connect_web
+from trio_extreme.cli.shared.target import FIRST_ATTEMPTS, Target, connect_web
 from trio_extreme.errors import InvalidArgument
+from trio_extreme.model.password_file import PASSWORD, PASSWORD_FILE, find_password_file, read_password
 from trio_extreme.model.settings import Settings
 
 _AsyncCommand: TypeAlias = Callable[..., Awaitable[None]]
@@ -44,8 +45,9 @@ _url_option = click.option(
     envvar="TRIO_EXTREME_URL",
     default="eventstore://localhost:1113",
     show_envvar=True,
-    help="The server, such as eventstore://admin@host:1113. The password comes from TRIO_EXTREME_PASSWORD, or you"
-    " are asked for it. In an eventstore:// URL, settings of the library can follow a '?'.",
+    help="The server, such as eventstore://admin@host:1113. The password comes from TRIO_EXTREME_PASSWORD or"
+    " TRIO_EXTREME_PASSWORD_FILE, or you are asked for it."
+    " In an eventstore:// URL, settings of the library can follow a '?'.",
 )
 
 
@@ -84,20 +86,30 @@ def _pass_admin(command: _AsyncCommand) -> _AsyncCommand:
 
 
 def find_target(settings: Settings, stream: str = "", variable: str = PASSWORD) -> Target:
-    """Return a server of the current command. If the URL names only a user, the password is in `variable`, or asked."""
-    if settings.username and not settings.password:
-        password = os.environ.get(variable)
-        if password is None:
-            if not stderr_is_terminal():
-                msg = f"there is no password for {settings.username!r}, and no terminal to ask for it: set {variable}."
-                raise click.UsageError(msg)
-            prompt = f"Password of {settings.username} at {settings.address}"
-            password = click.prompt(prompt, hide_input=True, default="", show_default=False, err=True)
-        try:
-            settings = settings.replace(password=password)
-        except InvalidArgument as error:
-            raise click.UsageError(str(error)) from None
+    """Return a server of the current command. The environment or a prompt supplies what its URL lacks of a login."""
+    try:
+        if not settings.username:
+            settings = settings.replace(username=os.environ.get("TRIO_EXTREME_USERNAME", ""))
+        if settings.username and not settings.password:
+            # The second server of a command has a variable of its own, and must not get the password of the first.
+            if variable == PASSWORD and (file := find_password_file(os.environ)):
+                settings = settings.replace(password=read_password(file))
+                variable = PASSWORD_FILE
+            else:
+                settings = settings.replace(password=_find_password(settings, variable))
+    except InvalidArgument as error:
+        raise click.UsageError(str(error)) from None
     target = Target(settings, stream=stream, variable=variable)
     if is_given("settings") or is_given("subject"):
         return replace(target, flag=f" --url {target.url_for(settings.username)}")
     return target
+
+
+def _find_password(settings: Settings, variable: str) -> str:
+    if variable in os.environ:
+        return os.environ[variable]
+    if not stderr_is_terminal():
+        msg = f"there is no password for {settings.username!r}, and no terminal to ask for it: set {variable}."
+        raise click.UsageError(msg)
+    prompt = f"Password of {settings.username} at {settings.address}"
+    return str(click.prompt(prompt, hide_input=True, default="", show_default=False, err=True))
