@@ -51,6 +51,7 @@ CALLS = {
     "patch": lambda it: it.listener.patch(Seen()),
     "rebuild": lambda it: it.listener.rebuild(Seen()),
     "reached": lambda it: it.listener.reached(5),
+    "has_reached": lambda it: it.listener.has_reached(5, within=1),
     "catch_up": lambda it: it.listener.catch_up(),
 }
 OF_ONE_PROTOCOL = {

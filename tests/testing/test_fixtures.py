@@ -74,6 +74,7 @@ def test_without_pytest_trio_the_plugin_says_what_to_install_and_imports_nothing
     others = [argument for name in ("trio", "hypothesispytest", "anyio") for argument in ("-p", f"no:{name}")]
     done = run("def test_me(event_store_connection):\n    pass\n", tmp_path, *others)
     assert "needs pytest-trio, which runs tests under Trio: pip install pytest-trio" in done.stdout, done.stderr
+    assert "For asyncio or blocking code, use event_store_server" in done.stdout
     assert done.stdout.splitlines()[-1] == "imported"
 
 

@@ -26,7 +26,8 @@ from trio_extreme.bridge.on_threads import ThreadCall
 from trio_extreme.bridge.sources import GroupSource, Source, Wanted
 from trio_extreme.bridge.threading_rules import FACTORIES, POSTED
 from trio_extreme.client.connection import Connection
-from trio_extreme.errors import InvalidArgument
+from trio_extreme.errors import ConnectionClosed, InvalidArgument, TrioExtremeError
+from trio_extreme.listeners.runs.limited_wait import is_reached_within
 from trio_extreme.model.groups import NakAction, check_nak
 from trio_extreme.reading.readers import Batches
 from trio_extreme.reading.subscription import WithNotices
@@ -150,6 +151,26 @@ class Stoppable(OnConnection):
         for opening, runner in self._openings.copy().items():
             runner.thread.post(opening.cancel)
         self._call_plain("stop", (), {})
+
+
+class Reaching(OnConnection):
+    """Stands for a `Listener`, whose `has_reached` also answers while the connection opens, and after it has ended."""
+
+    async def _own_has_reached(self, result: Any, *, within: float) -> Any:
+        runner, target = self._bind()
+
+        async def open_and_reach() -> Any:
+            await current_call.get().join_block()
+            return await target.has_reached(result, within=within)
+
+        try:
+            return await self._call(
+                runner, partial(is_reached_within, within, open_and_reach), needs_block=False
+            ).wait()
+        except TrioExtremeError as error:
+            if isinstance(error, ConnectionClosed) or runner.has_failed:
+                return False
+            raise
 
 
 class Deciding(Wrapper):
