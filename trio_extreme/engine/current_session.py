@@ -24,8 +24,11 @@ from trio_extreme.engine.session import Session
 from trio_extreme.engine.transport import Transport
 from trio_extreme.errors import NotMaster, ProtocolError, TrioExtremeError
 from trio_extreme.operations.base import Operation
+from trio_extreme.operations.reading import ReadOne, ReadPage
 
 Ts = TypeVarTuple("Ts")
+
+_READS = (ReadOne, ReadPage)
 
 
 class CurrentSession:
@@ -49,6 +52,8 @@ class CurrentSession:
         self.sessions = 0
         #: The number of servers so far. Each session may have another, and behind a proxy it can outlive several.
         self.servers = 0
+        #: The number of reads so far, without those of the library's own checks.
+        self.reads = 0
         #: The default credentials.
         self.credentials = ANONYMOUS
         self.update_credentials()
@@ -116,6 +121,8 @@ class CurrentSession:
             return False
         if self.forwards and request.operation.require_master is None:
             request.forward(self.transport)
+        if isinstance(request.operation, _READS) and not request.operation.is_in_background:
+            self.reads += 1
         session.submit(request)
         if request.was_swallowed:
             session.nudge(request)
