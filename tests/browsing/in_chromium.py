@@ -424,6 +424,49 @@ def test_long_names_leave_room_for_the_numbers_of_a_group(page, server, width):
     expect(page.get_by_role("columnheader", name="Consumers")).to_be_in_viewport(ratio=1)
 
 
+# --- lists that leave something out
+
+
+def test_a_list_of_too_many_groups_says_so(page, server):
+    async def create(numbers):
+        async with open_connection(f"eventstore://admin:changeit@127.0.0.1:{server['port']}") as conn:
+            for number in numbers:
+                await conn.create_persistent("people", f"group-{number}")
+
+    trio.run(create, range(1))
+    open_view(page, server, "groups")
+    expect(page.locator("tbody tr")).to_have_count(1)
+    expect(page.get_by_text("group list")).to_be_hidden()
+    trio.run(create, range(1, 250))
+    expect(page.get_by_text("200 of 250 groups")).to_be_in_viewport(timeout=30_000)
+    expect(page.locator("tbody tr")).to_have_count(200)
+
+
+@pytest.mark.parametrize("count", [3, 600])
+def test_a_list_of_too_many_correlated_events_says_so(page, server, count):
+    append(server, "order-1", *(PLACED(metadata={"$correlationId": "c-1"}) for _ in range(count)))
+    open_view(page, server, "event?name=order-1&number=0")
+    expect(page.locator(".causes li").first).to_be_visible()
+    expect(page.locator("progress")).to_have_count(0, timeout=30_000)
+    is_complete = page.locator(".causes li").count() == count
+    assert (is_complete, page.get_by_text("may be missing").is_visible()) == (count == 3, count == 600)
+
+
+def test_a_failed_search_for_correlated_events_says_so(page, server):
+    append(server, "order-1", PLACED(metadata={"$correlationId": "c-1"}))
+    page.route("**/view/stream?*", lambda route: route.abort())
+    open_view(page, server, "event?name=order-1&number=0")
+    expect(page.get_by_text("The search has failed")).to_be_visible()
+
+
+def test_a_list_says_that_binary_data_and_metadata_are_cut(page, server):
+    append(server, "files", NewEvent("Saved", b"\xff" * 70_000, b"a" * 70_000))
+    open_view(page, server, "stream?name=files")
+    page.locator("summary time").click()
+    expect(page.get_by_text("the beginning of 70,000 bytes")).to_be_visible()
+    expect(page.get_by_text("the beginning of the metadata")).to_be_visible()
+
+
 # --- listeners
 
 

@@ -149,6 +149,27 @@ async def test_groups_are_shown_with_their_backlog(conn, page, autojump_clock):
     ]
 
 
+@pytest.mark.slow
+async def test_the_groups_that_are_left_out_are_counted(conn, page, autojump_clock):
+    for number in range(200):
+        await conn.create_persistent("people", f"group-{number}")
+    assert (await view(page, "groups"))["more"] == 0
+    await conn.create_persistent("people", "another")
+    answer = await view(page, "groups")
+    assert (len(answer["groups"]), answer["more"]) == (200, 1)
+
+
+@pytest.mark.parametrize("byte", [b"a", b"\xff"], ids=["text", "binary"])
+async def test_a_list_says_which_data_and_metadata_are_cut(conn, page, autojump_clock, byte):
+    whole = byte * 65536
+    await conn.append("files", [NewEvent("Saved", whole + byte, whole), NewEvent("Saved", whole, whole + byte)])
+    listed = (await view(page, "stream?name=files"))["events"]
+    assert [(event["isDataCut"], event["isMetadataCut"]) for event in listed] == [(False, True), (True, False)]
+    for number in (0, 1):
+        event = await view(page, f"event?name=files&number={number}")
+        assert (event["isDataCut"], event["isMetadataCut"]) == (False, False)
+
+
 async def test_a_group_on_all_is_shown_with_its_parked_events(autojump_clock):
     async with open_over_grpc() as (node, conn), open_admin(node.settings, connect=node.connect) as admin:
         page = make_page(conn, admin)

@@ -154,9 +154,10 @@ class Views:
         return numbers[0] if numbers else None
 
     async def groups(self, _: Mapping[str, str]) -> dict[str, Any]:
-        """Return all groups, with their backlog."""
+        """Return the first groups, with their backlog, which costs requests for each. `more` counts the others."""
+        summaries = await self._admin.groups()
         groups = []
-        for summary in (await self._admin.groups())[:_STREAMS]:
+        for summary in summaries[:_STREAMS]:
             details = await self._admin.group(summary.stream, summary.group)
             groups.append(
                 {
@@ -169,7 +170,7 @@ class Views:
                     "parked": details.parked,
                 }
             )
-        return {"groups": groups}
+        return {"groups": groups, "more": len(summaries) - len(groups)}
 
     async def _count_unhandled(self, details: GroupDetails) -> dict[str, Any]:
         """Return how many events a group has still to handle, or None in `$all`, where they have no numbers."""
@@ -277,6 +278,8 @@ def _describe_record(event: RecordedEvent, most: int | None) -> dict[str, Any]:
         "size": len(event.data),
         "data": _as_text(event.data[:most]),
         "metadata": _as_text(event.metadata[:most]),
+        "isDataCut": most is not None and len(event.data) > most,
+        "isMetadataCut": most is not None and len(event.metadata) > most,
     }
 
 

@@ -1,10 +1,11 @@
 // Everything about one event, and the others of its correlation.
 import { parse, showContent } from "./events.js";
 import { shareSearched } from "./feed.js";
-import { address, ask, colour, facts, load, make, time } from "./tools.js";
+import { address, ask, colour, facts, load, make, note, time } from "./tools.js";
 
 const STEP = 28;
 const INDENT = 18;
+const MOST = 500;
 
 export async function showEvent(main, query, signal) {
   const name = query.get("name");
@@ -42,19 +43,29 @@ function correlationOf(event) {
 async function showCorrelated(main, event, correlation, signal) {
   const progress = make("progress", { max: 1, "aria-label": "searched" });
   const place = make("div", { class: "causes" });
+  const gap = note();
+  gap.hidden = true;
   // Most events without a correlation id have caused nothing, and a failed search for them is no news.
   const isGuess = correlationOf(event) === undefined;
-  const section = make("div", { hidden: isGuess }, make("h2", {}, "Correlated events"), place, progress);
+  const section = make("div", { hidden: isGuess }, make("h2", {}, "Correlated events"), gap, place, progress);
   main.append(section);
   const found = new Map([[event.id, event]]);
+
+  function reportGap(text) {
+    gap.textContent = text;
+    gap.hidden = false;
+  }
 
   /** Add the events of a view, and return whether its stream exists. */
   async function search(view, wanted) {
     let next = "";
     let first;
-    while (next !== null && found.size < 500) {
+    while (next !== null && found.size < MOST) {
       const answer = await (isGuess ? ask : load)(view, { ...wanted, before: next }, signal);
-      if (answer === null || answer.error || signal.aborted) return true;
+      if (answer === null || answer.error || signal.aborted) {
+        reportGap("The search has failed, so events may be missing.");
+        return true;
+      }
       if (answer.missing) return false;
       for (const other of answer.events) {
         if (correlationOf(other) === correlation || other.id === correlation) found.set(other.id, other);
@@ -65,6 +76,7 @@ async function showCorrelated(main, event, correlation, signal) {
       place.replaceChildren(draw([...found.values()], event.id));
       section.hidden = isGuess && found.size === 1;
     }
+    if (next !== null) reportGap(`The search has stopped after ${found.size} events, so older ones may be missing.`);
     return true;
   }
 

@@ -57,13 +57,13 @@ function describe(event, withStream) {
 
 /** Return data and metadata, laid out. */
 export function showContent(event) {
-  const rest = event.size > event.data.length && event.size > 65536;
   return make("div", { class: "content" },
     make("h3", {}, "Data"),
     make("pre", { class: "data" }, layOut(event.data) || "no data"),
-    rest ? make("p", {}, `This is the beginning of ${event.size.toLocaleString()} bytes; the event's own page has all.`) : null,
+    event.isDataCut ? make("p", {}, `This is the beginning of ${event.size.toLocaleString()} bytes; the event's own page has all.`) : null,
     event.metadata ? make("h3", {}, "Metadata") : null,
-    event.metadata ? make("pre", { class: "metadata" }, layOut(event.metadata)) : null);
+    event.metadata ? make("pre", { class: "metadata" }, layOut(event.metadata)) : null,
+    event.isMetadataCut ? make("p", {}, "This is the beginning of the metadata; the event's own page has all.") : null);
 }
 
 /** Return parsed JSON, or undefined. */

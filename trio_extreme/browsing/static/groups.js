@@ -7,14 +7,18 @@ const SIGNS = { "exactly": "", "at most": "≤ ", "at least": "≥ " };
 export async function showGroups(main, query, signal) {
   const body = make("tbody");
   const empty = make("p", { class: "empty", hidden: true }, "There are no groups.");
+  const more = make("p", { class: "empty", hidden: true });
   const heads = COLUMNS.map((name) => make("th", { scope: "col" }, name));
-  main.append(make("h1", {}, "Groups"), make("div", { class: "wide" }, make("table", { class: "groups" }, make("thead", {}, make("tr", {}, ...heads)), body)), empty);
+  main.append(make("h1", {}, "Groups"), more, make("div", { class: "wide" }, make("table", { class: "groups" }, make("thead", {}, make("tr", {}, ...heads)), body)), empty);
 
   async function update() {
     const answer = await load("groups", {}, signal);
     if (answer === null) return;
     body.replaceChildren(...answer.groups.map(describe));
     empty.hidden = answer.groups.length > 0;
+    const total = answer.groups.length + answer.more;
+    more.textContent = `These are ${answer.groups.length} of ${total.toLocaleString()} groups; trio-extreme group list has all.`;
+    more.hidden = answer.more === 0;
   }
 
   await update();
