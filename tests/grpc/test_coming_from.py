@@ -2,17 +2,17 @@
 
 import inspect
 import re
-from pathlib import Path
 
 import pytest
 
 import trio_extreme
+from tests.clients.porting.guide import table
 from trio_extreme import Admin, Connection, Filter, aio, blocking
 
 official = pytest.importorskip("kurrentdbclient", reason="it needs a newer protobuf than `nox -s lowest` installs")
 
-PAGE = (Path(__file__).parents[2] / "docs/guides/from-kurrentdbclient.md").read_text("utf-8")
-ROWS = re.findall(r"^\| (`.*`) \| (.*) \|$", PAGE, re.MULTILINE)
+HEADINGS = ("Connecting", "Writing", "Reading", "Persistent subscriptions", "Projections", "Errors")
+ROWS = [row for heading in HEADINGS for row in table(heading)]
 OWNERS = {"conn": Connection, "admin": Admin, "Filter": Filter, "": trio_extreme, "aio": aio, "blocking": blocking}
 
 
