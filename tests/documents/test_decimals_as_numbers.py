@@ -25,11 +25,11 @@ class Sold:
 
 @dataclass
 class SoldAsNumber:
-    price: Number
+    price: Number  # type: ignore[valid-type]
 
 
 class SoldAsNumberModel(pydantic.BaseModel):
-    price: Number
+    price: Number  # type: ignore[valid-type]
 
 
 @pytest.fixture(params=["5.0", "26.1"], ids=["tcp", "grpc"])

@@ -29,11 +29,10 @@ def position_of(commit):
 
 
 @dataclass(eq=False)
-class Raised:
+class Raised:  # noqa: PLW1641 - it is never hashed
     """An error. One of kurrentdbclient equals one of ours if the guide's `except` clause for it catches ours."""
 
     error: Exception
-    __hash__ = None
 
     def __eq__(self, other):
         if not isinstance(other, Raised):
