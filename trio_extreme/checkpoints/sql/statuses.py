@@ -6,18 +6,25 @@ from typing import Final
 
 from trio_extreme.checkpoints.sql.session import Session
 from trio_extreme.checkpoints.sql.statements import SQLITE
+from trio_extreme.errors import CheckpointError
 
 STATUSES: Final = "trio_extreme_replicas"
 
 CREATE: Final = (
     "CREATE TABLE IF NOT EXISTS {table} (id TEXT PRIMARY KEY, updated DOUBLE PRECISION NOT NULL, status TEXT NOT NULL)"
 )
-_WRITE = """
+WRITE: Final = """
     INSERT INTO {table} (id, updated, status) VALUES (%s, {now}, %s)
     ON CONFLICT (id) DO UPDATE SET updated = excluded.updated, status = excluded.status
 """
 # Replicas that were killed leave their rows behind.
-_PURGE = "DELETE FROM {table} WHERE updated < {now} - 3600"
+PURGE: Final = "DELETE FROM {table} WHERE updated < {now} - 3600"
+
+POSTGRES_NOW: Final = "date_part('epoch', clock_timestamp())"
+
+
+class Postponed(CheckpointError):
+    """A status was not written because of a lock. Another attempt is cheap, so it can follow soon."""
 
 
 class StatusTable:
@@ -27,15 +34,15 @@ class StatusTable:
         self._session = session
         self._name = session.table_beside(STATUSES)
         is_sqlite = session.statements is SQLITE
-        self._now = "(julianday('now') - 2440587.5) * 86400" if is_sqlite else "date_part('epoch', clock_timestamp())"
+        self._now = "(julianday('now') - 2440587.5) * 86400" if is_sqlite else POSTGRES_NOW
 
     async def prepare(self) -> None:
         if not await self._session.can_read(STATUSES):
             await self._session.create_table(self._format(CREATE))
-        await self._session.execute(self._format(_PURGE))
+        await self._session.execute(self._format(PURGE))
 
     async def write(self, replica: str, status: str) -> None:
-        await self._session.execute(self._format(_WRITE), replica, status)
+        await self._session.execute(self._format(WRITE), replica, status)
 
     async def remove(self, replica: str) -> None:
         await self._session.execute(self._format("DELETE FROM {table} WHERE id = %s"), replica)
