@@ -1,0 +1,152 @@
+"""Does what the manual warns against, checks that the stated damage follows, and repairs it as the manual says."""
+
+from functools import partial
+
+import pytest
+import trio
+
+from tests.checkpoints.models import SqliteModel
+from tests.documents.versioned import block_with, edited
+from tests.examples.processes import TIMEOUT, running, url_of
+from tests.listeners.dead_letters.bank import TABLE, entries_of
+from tests.support.postgres import PASSWORD, dsn, postgres
+from tests.support.two_replicas import postgres_service, service
+from trio_extreme import CheckpointError, Filter, NewEvent, PostgresCheckpoints, blocking, run_listeners
+
+__all__ = ["dsn", "postgres", "postgres_service", "service"]
+
+pytestmark = pytest.mark.slow
+
+CATCH_UP = """
+from examples.django_shop.events import conn
+from examples.django_shop.management.commands.count_sales import make_listener
+from trio_extreme import blocking
+
+listener = make_listener(conn)
+{before}
+with blocking.run_listeners(listener):
+    listener.catch_up()
+"""
+
+
+@pytest.fixture
+def version():
+    return "26.1"
+
+
+def test_after_djangos_flush_a_read_model_lacks_the_old_events_until_a_rebuild(tmp_path, event_store_server):
+    def django(*arguments):
+        with running(tmp_path, variables, "django", *arguments) as command:
+            assert command.process.wait(TIMEOUT) == 0, command.log
+
+    def items_after_catching_up(before=""):
+        django("shell", "-c", CATCH_UP.format(before=before))
+        return SqliteModel(tmp_path / "shop.db").query("SELECT item, many FROM django_shop_sales ORDER BY item")
+
+    url = url_of(event_store_server)
+    variables = {"TRIO_EXTREME_URL": url, "DJANGO_SETTINGS_MODULE": "examples.django_shop.settings"}
+    django("migrate", "--run-syncdb")
+    # `flush` needs SQLite's table of sequences, and no model of the example has a sequence.
+    SqliteModel(tmp_path / "shop.db").query("CREATE TABLE numbered (id INTEGER PRIMARY KEY AUTOINCREMENT)")
+    with blocking.open_connection(url) as conn:
+        conn.append("orders", NewEvent.json("OrderPlaced", {"item": "milk"}))
+        assert items_after_catching_up() == [("milk", 1)]
+        django("flush", "--no-input")
+        conn.append("orders", NewEvent.json("OrderPlaced", {"item": "tea"}))
+    assert items_after_catching_up() == [("tea", 1)]
+    rebuild = "listener.rebuild(lambda db: db.cursor().execute('DELETE FROM django_shop_sales'))"
+    assert items_after_catching_up(rebuild) == [("milk", 1), ("tea", 1)]
+
+
+@pytest.mark.postgres
+async def test_a_key_that_changes_at_a_restart_skips_and_repeats_events(postgres_service):
+    async def book_until_stuck(event, db):
+        if event.stream == "account-a":
+            await trio.sleep_forever()
+        await bank.book(event, db)
+
+    bank = postgres_service
+    await bank.write("ab", rounds=2)
+    # Like `hash(event.stream)`, these give other keys in each process.
+    before = {"account-a": 0, "account-b": 1}
+    after = {"account-a": 1, "account-b": 0}
+    stuck = bank.listener(book_until_stuck, partitions=16, key=lambda event: before[event.stream])
+    async with run_listeners(stuck, grace=0.1):
+        with trio.fail_after(600):
+            while bank.booked() != {"account-b": [0, 1]}:  # noqa: ASYNC110 - no event
+                await trio.sleep(1)
+    async with run_listeners(listener := bank.listener(partitions=16, key=lambda event: after[event.stream])):
+        await bank.catch_up(listener)
+    assert bank.booked() == {"account-b": [0, 1, 0, 1]}
+    await listener.rebuild(bank.clear)
+    await bank.check(partitions=16)
+
+
+async def test_a_patch_without_atomic_applies_a_dead_letter_that_its_retry_applies_again(service):
+    async def add_if_missing(event, db):
+        if event.number not in service.booked().get(event.stream, []):
+            await db.execute("INSERT INTO booked VALUES (0, ?, ?)", [event.stream, event.number])
+
+    service.bad.add(("account-a", 0))
+    await service.write("ab", rounds=1)
+    async with run_listeners(listener := service.listener()):
+        await service.catch_up(listener)
+        with pytest.raises(CheckpointError, match="dead letter"):
+            await listener.patch(add_if_missing, atomic=True)
+        await listener.patch(add_if_missing)
+        assert service.booked() == service.written
+        assert await entries_of(listener) == [("account-a", 0, "KeyError")]
+    service.bad.clear()
+    async with run_listeners(service.listener()) as listeners:
+        await listeners.settle()
+    assert service.booked() == service.but(a=[0, 0])
+
+
+async def test_a_repair_with_a_wider_filter_applies_events_that_the_service_excludes(conn, service):
+    async def add_item(event, db):
+        db.defer("INSERT INTO items VALUES (?, ?)", [event.stream, event.number])
+
+    source = block_with("def repair_order_7", "python", "in-place-changes")
+    service.query("CREATE TABLE items (stream TEXT, number INTEGER)")
+    await conn.append("order-7", [NewEvent("Placed"), NewEvent("Drafted"), NewEvent("Placed")])
+    skipping = (
+        "        if not is_cleared:",
+        '        if event.type != "Placed":\n            return\n        if not is_cleared:',
+    )
+    async with service.deployed(add_item, name="items", filter=Filter.by_type("Placed")) as listener:
+        await service.catch_up(listener)
+        for changes, numbers in [([], [0, 1, 2]), ([skipping], [0, 2])]:
+            names = {"conn": conn}
+            exec(edited(source, *changes), names)  # noqa: S102 - our own guide
+            await names["repair_order_7"](service.store(), add_item)
+            assert [number for (number,) in service.query("SELECT number FROM items ORDER BY number")] == numbers
+
+
+@pytest.mark.postgres
+@pytest.mark.parametrize("missing", ["SELECT", "INSERT", "UPDATE", "DELETE"])
+async def test_a_listener_without_a_grant_for_dead_letters_stops_and_loses_nothing(postgres_service, dsn, missing):
+    async def fail_and_recover():
+        bank.bad.add(("account-a", 2))
+        async with run_listeners(listener := bank.listener()):
+            await bank.write(rounds=2)
+            await bank.catch_up(listener)
+            await listener.retry_dead_letters()
+            await trio.sleep(10)
+            bank.bad.clear()
+            await bank.until_whole(listener, 600)
+
+    bank = postgres_service
+    await bank.check()
+    bank.query(f"CREATE ROLE shop LOGIN PASSWORD '{PASSWORD}'")
+    try:
+        bank.query("GRANT USAGE ON SCHEMA public TO shop; GRANT ALL ON ALL TABLES IN SCHEMA public TO shop")
+        bank.query(f"REVOKE {missing} ON {TABLE} FROM shop")
+        bank.store = partial(PostgresCheckpoints, f"{dsn}?user=shop")
+        with pytest.raises(CheckpointError, match="permission denied"):
+            await fail_and_recover()
+        bank.query(f"GRANT {missing} ON {TABLE} TO shop")
+        bank.bad.clear()
+        async with run_listeners(listener := bank.listener()):
+            await bank.until_whole(listener)
+    finally:
+        bank.query("DROP OWNED BY shop; DROP ROLE shop")
