@@ -372,6 +372,7 @@ class Faults:
             self._next_startup()
             self._next_startup = None
         self.watch()
+        self._service.load_rules()
 
     def _die(self, *, graceful: bool) -> None:
         self.deaths += 1
@@ -384,8 +385,11 @@ class Faults:
                 connection.cut()
         self._service.restart(crashed=not graceful)
         self._service.set_ready(ready=not self._starting.active)
+        self._service.forget_rules()
         self._pause.end()
         self.watch()
+        if not self._down.active:
+            self._service.load_rules()
 
     # Frames
 

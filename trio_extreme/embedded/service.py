@@ -9,6 +9,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from math import inf
+
+import trio
 
 from trio_extreme.embedded.cluster.states import State
 from trio_extreme.embedded.groups.requests import Groups
@@ -147,6 +150,21 @@ class Service:
     def state(self) -> State:
         """The state that it reports in gossip."""
         return self.role if self._is_ready else State.INITIALIZING
+
+    @property
+    def is_starting(self) -> bool:
+        """True from `forget_rules` until the node first leads or follows."""
+        return self.store.has_rules_at == inf
+
+    def forget_rules(self) -> None:
+        """Deny every stream to everybody but admins, if this version does so when it starts."""
+        if self.store.version.denies_at_start_for:
+            self.store.has_rules_at = inf
+
+    def load_rules(self) -> None:
+        """End these denials in a moment, if the node leads or follows."""
+        if self.is_starting and self.role in (State.MASTER, State.REPLICA):
+            self.store.has_rules_at = trio.current_time() + self.store.version.denies_at_start_for
 
     def _unsubscribe(self, request: Request) -> None:
         if not self.groups.unsubscribe(request):

@@ -83,6 +83,7 @@ class Cluster:
         else:
             for peer in peers:
                 peer.service.role, peer.service.has_users = State.DISCOVERING, False
+                peer.service.forget_rules()
             self._set_timeouts()
 
     def __repr__(self) -> str:
@@ -190,7 +191,11 @@ class Cluster:
         self._update(peer)
 
     def lag(self, node: Node, seconds: float) -> None:
-        """Let a node, while it is a replica, show each write this many seconds late. 0 ends that."""
+        """Let a node, while it is a replica, show each write this many seconds late. 0 ends that.
+
+        From version 26.0, such a node also needs this time to catch up when it starts. Meanwhile it denies every stream
+        to everybody but admins.
+        """
         if not 0 <= seconds < float("inf"):
             raise InvalidArgument(f"seconds: a replica cannot lag by {seconds!r}; use 0 or a positive number")
         peer = self._find(node)
@@ -246,7 +251,8 @@ class Cluster:
         self._set_timeout(None, self._appoint, on=self._master is None and is_majority)
         for peer in self._peers:
             is_deserted = peer.leads and not (peer.is_present and is_majority)
-            is_cut_off = peer.is_isolated and peer.service.role is State.REPLICA and not peer.reaches(peer.master)
+            is_copying = peer.service.role in (State.CATCHING_UP, State.REPLICA)
+            is_cut_off = peer.is_isolated and is_copying and not peer.reaches(peer.master)
             is_due = (is_deserted or is_cut_off) and not peer.node.faults.is_away
             self._set_timeout(peer, partial(self._notice_loss, peer), on=is_due)
 

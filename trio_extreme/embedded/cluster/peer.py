@@ -62,7 +62,7 @@ class Peer:
     @property
     def follows(self) -> bool:
         """True if it is a replica, or about to become one."""
-        return self.service.role in (State.PRE_REPLICA, State.REPLICA)
+        return self.service.role in (State.PRE_REPLICA, State.CATCHING_UP, State.REPLICA)
 
     def reaches(self, other: Peer | None) -> bool:
         """Return whether a running node is cut off together with this one."""
@@ -80,6 +80,7 @@ class Peer:
         self.master, self.node.epoch, self.copy.epoch = self, epoch, epoch.number
         self.service.role, self.service.has_users = State.MASTER, True
         self.service.restart(crashed=False)
+        self.service.load_rules()
 
     def commit_inherited(self) -> None:
         """Carry out the writes of its predecessor, without answering them or remembering their event ids."""
@@ -100,12 +101,15 @@ class Peer:
         self.copy.journal += master.copy.journal[len(self.copy.journal) :]
         self.service.has_users = True
         if self.follows:
-            self.service.role = State.REPLICA
+            self.service.role = State.CATCHING_UP if self.service.is_starting else State.REPLICA
 
     def show(self, confirmed: int) -> None:
         """Show the batches that a majority has. The master already shows everything."""
         if not self.leads:
             self._show(confirmed)
+        if self.service.role is State.CATCHING_UP:
+            self.service.role = State.REPLICA
+            self.service.load_rules()
 
     def _show(self, count: int) -> None:
         while self.copy.shown < min(count, len(self.copy.journal)):

@@ -18,6 +18,8 @@ class State(Enum):
     UNKNOWN = ("Unknown", "Unknown")
     #: It knows the master, but has received nothing from it yet.
     PRE_REPLICA = ("PreReplica", "PreReplica")
+    #: It has started, and copies what it has missed.
+    CATCHING_UP = ("CatchingUp", "CatchingUp")
     #: It copies the master's log.
     REPLICA = ("Slave", "Follower")
     #: It was elected, but accepts no writes yet.

@@ -15,6 +15,7 @@ import trio
 from trio_extreme.embedded.grpc.calls import Call
 from trio_extreme.embedded.grpc.core import Core
 from trio_extreme.embedded.grpc.errors import handler_failed
+from trio_extreme.embedded.requests.acl import awaits_rules
 from trio_extreme.embedded.requests.clients import Client, Request
 from trio_extreme.grpc.calls import BACKGROUND_HEADER, CallFailed, Status
 from trio_extreme.wire import schema
@@ -22,6 +23,7 @@ from trio_extreme.wire.commands import Command, decode_payload
 from trio_extreme.wire.framing import Frame, FrameBuffer
 
 _CORRELATION = UUID(int=1).bytes
+_NEEDING_RIGHTS = (Command.WRITE_EVENTS, Command.DELETE_STREAM, Command.CONNECT_TO_PERSISTENT_SUBSCRIPTION)
 
 
 class Caller(Client):
@@ -67,6 +69,9 @@ class Caller(Client):
         if BACKGROUND_HEADER not in self._call.headers:
             self.asked = (command, 0, _CORRELATION, b"")
         request = Request(self, _CORRELATION, self._call.identity, command, message)
+        if command in _NEEDING_RIGHTS and awaits_rules(self._core.store, request.identity):
+            # Servers check the permission before they look at their state in the cluster.
+            return request
         admits = self._core.service.admits
         return request if admits is None or admits(request) else None
 

@@ -8,6 +8,8 @@ from hmac import compare_digest
 from types import MappingProxyType
 from typing import Protocol
 
+import trio
+
 from trio_extreme.embedded.storage.metadata import META, Right, split_metastream
 from trio_extreme.embedded.storage.store import Store
 from trio_extreme.errors import InvalidArgument
@@ -117,11 +119,17 @@ def authenticate(users: Accounts, credentials: Credentials, tokens: Mapping[str,
 _ON_METASTREAM = {Right.READ: Right.READ_METADATA, Right.WRITE: Right.WRITE_METADATA}
 
 
+def awaits_rules(store: Store, identity: Identity | None) -> bool:
+    """Return whether a node denies every stream to this user, because it is starting."""
+    is_starting = store.has_rules_at is not None and trio.current_time() < store.has_rules_at
+    return is_starting and not has_role(identity, (ADMINS,))
+
+
 def is_allowed(store: Store, identity: Identity | None, right: Right, stream: str) -> bool:
     """Check a user's right on a stream. An `identity` of None is anonymous."""
     if identity is SYSTEM:
         return True
-    if identity is None and not store.version.allows_anonymous:
+    if (identity is None and not store.version.allows_anonymous) or awaits_rules(store, identity):
         return False
     depth, stream = split_metastream(stream)
     if depth:

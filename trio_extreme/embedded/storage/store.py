@@ -131,6 +131,8 @@ class Store:
         self.recreating: dict[str, range] = {}
         #: Called with a stream and its first new number when an append recreates it.
         self.on_recreated: Callable[[str, int], None] | None = None
+        #: After a start: the time, by Trio's clock, at which the rules for access are loaded.
+        self.has_rules_at: float | None = None
         self.restart(crashed=False)
 
     def restart(self, *, crashed: bool) -> None:
