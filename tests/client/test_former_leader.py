@@ -222,5 +222,7 @@ async def test_a_user_who_may_create_no_stream_gets_the_refusal_as_it_is(version
     async with open_at_leader(version) as (_, conn):
         await conn.set_default_acl(DefaultAcl(user_streams=Acl(write=["$admins"])))
         await conn.set_metadata("s", StreamMetadata(acl=Acl(write=["kate"])))
+        # In the first moment of a session, a denial may come from a node that is starting.
+        await trio.sleep(0.25)
         with trio.fail_after(0.1), pytest.raises(WrongExpectedVersion):
             await conn.append("s", NewEvent("Next"), expected=5, credentials=Credentials("kate", "secret"))

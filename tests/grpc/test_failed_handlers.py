@@ -9,7 +9,7 @@ from tests.admin.administering import admin_of
 from tests.grpc.failing import JOIN, READ, fail, first_number
 from tests.support.grpc_nodes import open_over_grpc
 from tests.support.helpers import new_events
-from trio_extreme import ALL, ANY, START, Filter, OutcomeUnknown, PersistentSettings, ServerError
+from trio_extreme import ALL, ANY, START, Filter, NotReady, OutcomeUnknown, PersistentSettings, ServerError
 from trio_extreme.grpc.calls import CallFailed, Status
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
@@ -66,10 +66,20 @@ async def test_the_third_failure_is_raised(served, method, use):
     assert len(calls) == 3
 
 
-@each_call
 @pytest.mark.slow
-async def test_another_failure_is_raised_at_once(served, method, use):
+async def test_another_failure_of_the_gossip_is_an_outage(served):
+    """The check of the server fails too, as it does if a proxy answers every call."""
+    node, conn, _ = served
+    fail(node, "Gossip/Read", 1000, lambda: CallFailed(Status.UNKNOWN, "Something else."))
+    with pytest.raises(NotReady, match="Something else"):
+        await conn.ping()
+
+
+@pytest.mark.parametrize("name", [name for name in HARMLESS if name != "ping"])
+@pytest.mark.slow
+async def test_another_failure_is_raised_at_once(served, name):
     node, conn, admin = served
+    method, use = HARMLESS[name]
     calls = fail(node, method, 100, lambda: CallFailed(Status.UNKNOWN, "Something else."))
     with pytest.raises(ServerError, match="Something else"):
         await use(conn, admin)

@@ -269,6 +269,8 @@ async def test_a_real_denial_arrives_in_time(version, limit):
             stack.enter_context(as_26_2())
         node = await stack.enter_async_context(open_filled())
         async with connected(node, node.connect, username=KATE.login, password=KATE.password) as (conn, admin):
+            # Right after the first gossip, a denial may also come from a start. One wait covers both.
+            assert await seconds_until_denied(read_event, conn, admin, "secret") <= max(limit, 0.25)
             for use in ABOUT_A_STREAM:
                 assert await seconds_until_denied(use, conn, admin, "secret") <= limit, use
             for use in ONLY_FOR_ADMINS:
@@ -280,6 +282,8 @@ async def test_a_real_denial_arrives_in_time(version, limit):
 async def test_an_older_server_is_asked_once_also_after_a_restart():
     async with open_filled() as node, connected(node, node.faults.proxy().connect) as (conn, _):
         node.faults.restart()
+        # The first denial of the new process may come from its start.
+        assert await seconds_until_denied(lambda: conn.read_event("secret", 0, credentials=KATE)) == 0.25
         calls = fail(node, READ, 100, access_denied)
         assert await seconds_until_denied(read_event, conn, None) == 0
         assert len(calls) == 1

@@ -334,9 +334,13 @@ async def test_the_server_is_watched_after_the_password_has_changed(node):
         await admin.reset_password("admin", "another")
         members = node.members
         node.members = lambda: [member._replace(instance=uuid4()) for member in members()]
-        # It is opened again, which the old password does not allow.
-        with trio.fail_after(NOTICED + 1), pytest.raises(te.NotAuthenticated):
-            await anext(events)
+        # It is opened again, and waits until the new server accepts the password.
+        await trio.sleep(NOTICED + 1)
+        async with te.open_admin(node.settings.replace(password="another"), connect=node.connect) as again:
+            await again.reset_password("admin", "changeit")
+        with trio.fail_after(3):
+            notices = events.with_notices()
+            assert [type(await anext(notices)) for _ in range(2)] == [te.StreamMissing, te.Reconnected]
 
 
 # --- the fault itself

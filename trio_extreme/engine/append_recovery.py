@@ -22,6 +22,7 @@ from trio_extreme.engine.codec import EncodedCredentials
 from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.engine.page_sizes import PageSizer
 from trio_extreme.engine.pending import ELECTION_TIMEOUT, RETRY_DELAY, UNCERTAIN, PendingRequest
+from trio_extreme.engine.renewal import RETRY_INTERVAL
 from trio_extreme.errors import (
     AccessDenied,
     ConnectionLost,
@@ -29,6 +30,7 @@ from trio_extreme.errors import (
     NotAuthenticated,
     NotMaster,
     ProtocolError,
+    ServerError,
     StreamNotFound,
     TrioExtremeError,
 )
@@ -150,13 +152,24 @@ class AppendRecovery:
                 if not self._current.follow_master(refusal, operation):
                     raise
             except (AccessDenied, NotAuthenticated) as refusal:
-                if not (may_renew and await self._current.renew(credentials, refusal)):  # noqa: ASYNC120 - the session has ended then
-                    raise
-                credentials, may_renew = self._current.credentials, False
+                refused_at = trio.current_time()
+                if may_renew and await self._current.renew(credentials, refusal):  # noqa: ASYNC120 - the session has ended then
+                    credentials = self._current.credentials
+                    may_renew = False
+                else:
+                    await self._wait_or_raise(refusal, session.number, refused_at)  # noqa: ASYNC120 - as above
             except ProtocolError as error:
                 self._current.give_up(error)
                 raise
         raise ConnectionLost("the session has ended")
+
+    async def _wait_or_raise(self, refusal: ServerError, session: int, refused_at: float) -> None:
+        """Wait a moment if the password may have met a server that is starting, and else raise the refusal."""
+        if not (
+            isinstance(refusal, NotAuthenticated) and await self._current.may_have_lacked_users(session, refused_at)
+        ):
+            raise refusal
+        await trio.sleep(RETRY_INTERVAL)
 
 
 def _uncertain(requests: Collection[PendingRequest[Any]]) -> list[PendingRequest[Any]]:

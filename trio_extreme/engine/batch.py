@@ -56,6 +56,10 @@ class Sender(Protocol):
     def forget(self, request: PendingRequest[WriteResult]) -> None: ...
 
 
+class _BatchRequest(SessionRequest[WriteResult]):
+    is_of_batch = True
+
+
 class RequestBatch(Batch):
     """A batch with a request for each append, which every session can send."""
 
@@ -64,7 +68,7 @@ class RequestBatch(Batch):
     ) -> None:
         self._session = session
         self._codec = codec
-        self._requests = [SessionRequest(append, credentials, codec) for append in appends]
+        self._requests = [_BatchRequest(append, credentials, codec) for append in appends]
         for request in self._requests:
             session.submit(request)
 

@@ -65,13 +65,22 @@ class CurrentSession:
             data = self.transport.encode_credentials(found)
             self.credentials = EncodedCredentials(found.login, data, found if self.renewal.is_possible else None)
 
-    async def renew(self, used: EncodedCredentials, refusal: TrioExtremeError) -> bool:
+    async def renew(self, used: EncodedCredentials, refusal: TrioExtremeError, *, is_retry: bool = False) -> bool:
         """Return whether `credentials` are worth another attempt after this refusal. Raises `NotAuthenticated`."""
         if used.renewable is None or not self.renewal.may_help(used.renewable, refusal):
             return False  # noqa: ASYNC910 - the refusal was waited for
-        is_replaced = await self.renewal.replace(used.renewable)
+        is_replaced = await self.renewal.replace(used.renewable, is_retry=is_retry)
         self.update_credentials()
         return is_replaced
+
+    async def may_have_lacked_users(self, number: int, refused_at: float) -> bool:
+        """Return whether a password that was refused at this time, in the session of this number, is worth a retry."""
+        session = self.alive
+        if session is None or session.number != number:
+            # That server cannot be asked any more, and the next session begins with a check of the password.
+            await trio.lowlevel.checkpoint()
+            return True
+        return await session.may_have_lacked_users(refused_at)
 
     def connect(self, session: Session, nursery: trio.Nursery) -> None:
         """Use this session. Its tasks run in this nursery."""

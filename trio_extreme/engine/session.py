@@ -25,6 +25,7 @@ from trio_extreme.engine.failures import Moved, copy_error
 from trio_extreme.engine.gossip import Member
 from trio_extreme.engine.pending import PendingRequest, SessionRequest, State
 from trio_extreme.errors import ConnectionLost, TrioExtremeError
+from trio_extreme.model.nodes import Endpoint
 from trio_extreme.model.notices import Counters
 from trio_extreme.model.settings import Settings
 from trio_extreme.net.nursery import open_plain_nursery
@@ -56,6 +57,8 @@ class SessionContext(NamedTuple):
     number: int
     #: Called if the session lives on with a new server, as it can behind a proxy.
     on_new_server: Callable[[], None] = lambda: None
+    #: The address under which the node's gossip lists it, unless we reach it through a proxy.
+    endpoint: Endpoint | None = None
 
 
 class Session(ABC):
@@ -128,6 +131,14 @@ class Session(ABC):
         """Return the next gossip that the session reads anyway, or read it after this time. Empty if that fails."""
         # It is called only for a session that `has_gossip`.
         raise NotImplementedError
+
+    async def may_have_lacked_users(self, refused_at: float) -> bool:  # noqa: ARG002 - only gRPC passes proxies
+        """Return whether a password that was refused at this time may have met a server that is starting.
+
+        A session begins only after its server has accepted the default credentials, but a proxy can lead it to another.
+        """
+        await trio.lowlevel.checkpoint()
+        return False
 
     def update_counters(self) -> None:  # noqa: B027 - a session may keep them current by itself
         """Add what has not been counted yet."""

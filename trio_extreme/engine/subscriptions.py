@@ -140,18 +140,18 @@ class SubscriptionManager:
         """Wait until a lasting subscription is confirmed. That has no deadline, so it is logged if it lasts."""
         reminding = trio.CancelScope()
         if request.value is None and self._current.session is not None:
-            self._current.begin(_remind, request.operation.stream or ALL, reminding)
+            self._current.begin(_remind, self._requests, request.operation.stream, reminding)
         try:
             return await self._requests.answer(request)
         finally:
             reminding.cancel()
 
 
-async def _remind(stream: str, scope: trio.CancelScope) -> None:
+async def _remind(requests: RequestManager, stream: str, scope: trio.CancelScope) -> None:
     reminder = Reminder()
     with scope:
         while True:
             await trio.sleep_until(reminder.due)
             if reminder.take():
-                msg = "the subscription to stream %r has waited %.0f s for the server to open it again"
-                logger.warning(msg, stream, reminder.waited)
+                msg = "the subscription to stream %r has waited %.0f s for the server to open it again%s"
+                logger.warning(msg, stream or ALL, reminder.waited, requests.describe_refusal(stream))

@@ -108,9 +108,13 @@ def read_answer(append: Append, answer: Any) -> WriteResult:
     raise _refusal(append, answer.error)
 
 
+def _kind_of(error: Any) -> str:
+    return str(error.details.type_url.rpartition(".")[2])
+
+
 def _refusal(append: Append, error: Any) -> Exception:  # noqa: PLR0911 - one for each kind
     details = error.details.value
-    match error.details.type_url.rpartition(".")[2]:
+    match _kind_of(error):
         case "WrongExpectedVersion":
             wrong: Any = parse(shared.WrongExpectedVersion, details)
             actual = wrong.current_stream_revision if wrong.HasField("current_stream_revision") else NO_STREAM.value
@@ -261,11 +265,14 @@ class AppendCalls:
                 self._has_answered = True
                 self._unprocessed = 0
                 correlation = answer.correlation_id.structured.least_significant_bits
-                if correlation in self._unanswered:
-                    del self._unanswered[correlation]
-                    self._session.finish(correlation, answer, None)
-                else:
+                if correlation not in self._unanswered:
                     self._abandoned.discard(correlation)
+                    continue
+                del self._unanswered[correlation]
+                if answer.HasField("error") and _kind_of(answer.error) == "AccessDenied":
+                    self._session.finish_denied(correlation, answer)
+                else:
+                    self._session.finish(correlation, answer, None)
         except DecodeError:
             call.cancel()
             self._fail(ProtocolError("the peer answered an append with a message that cannot be decoded"))

@@ -62,7 +62,7 @@ class CallNotRouted(CallFailed):
 
 
 class CallPostponed(CallFailed):
-    """A server that may be stopping has denied the call before it did anything."""
+    """A proxy, or a server that may be starting or stopping, has denied the call before it did anything."""
 
 
 class CallNotProcessed(Exception):

@@ -72,6 +72,9 @@ class Carrier(Protocol):
     def finish(self, correlation: int, value: object, error: Exception | None) -> None:
         """Give the request with this id its outcome."""
 
+    def finish_denied(self, correlation: int, answer: object) -> None:
+        """Give an append this denial if it is real, and otherwise have it sent again."""
+
     def wind_up(
         self,
         work: Callable[[], Coroutine[Any, Any, None]],

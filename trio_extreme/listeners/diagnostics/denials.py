@@ -9,7 +9,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
-from trio_extreme.errors import NotAuthenticated
 from trio_extreme.net.reminders import Reminder
 
 logger = logging.getLogger("trio_extreme.listeners")
@@ -24,15 +23,9 @@ class Denials:
         self._who = who
         self._on_denial = on_denial
         self._reminder: Reminder | None = None
-        self._was_refused = False
 
     def note(self, error: Exception) -> None:
         """Record a refusal. The first one is logged, and later ones with decreasing frequency."""
-        is_first = not self._was_refused
-        self._was_refused = True
-        # A starting server briefly refuses correct passwords, and a proxy keeps the connection open through a restart.
-        if is_first and isinstance(error, NotAuthenticated):
-            return
         self.problem = "has a replica that may not read its events"
         self._on_denial(error)
         if self._reminder is None:
@@ -53,4 +46,3 @@ class Denials:
         """Note that the server has accepted a request, or that a new run begins."""
         self.problem = None
         self._reminder = None
-        self._was_refused = False
