@@ -348,6 +348,37 @@ async def test_an_append_in_doubt_waits_until_the_password_is_accepted():
         restart_with_new_disk(node, 8)
 
 
+async def test_a_page_that_was_refused_while_its_consumer_was_busy_is_requested_again():
+    async with filled_node() as node, as_kate(node, "proxy") as conn, conn.subscribe_live("other"):
+        await conn.append("s", new_events(8))
+        numbers = []
+        async with conn.subscribe("s", page_size=1) as events:
+            async for event in events:
+                numbers.append(event.number)
+                if event.number == 9:
+                    break
+                node.faults.restart()
+                node.faults.starting(silent=0, refusing=1, groupless=0)
+                await trio.sleep(20 * (event.number % 2))
+        assert numbers == list(range(10))
+
+
+async def test_a_refusal_of_an_earlier_session_is_not_final():
+    async def get_credentials():
+        await trio.sleep(3)
+        return KATE
+
+    async with (
+        filled_node() as node,
+        as_kate(node, "direct", username="", password="", get_credentials=get_credentials) as conn,
+        trio.open_nursery() as nursery,
+    ):
+        node.faults.starting(silent=0, refusing=0.5, groupless=0)
+        nursery.start_soon(uses.read_event, conn, None)
+        await trio.sleep(1)
+        node.faults.kill_connections()
+
+
 async def test_a_call_that_runs_out_of_time_names_the_refused_password():
     async with filled_node() as node, as_kate(node, "proxy") as conn:
         restart_with_new_disk(node, 100)
