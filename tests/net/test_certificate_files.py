@@ -1,5 +1,6 @@
 """Certificate files that change, and certificates that only Python's strict checks reject."""
 
+import copy
 import os
 import shutil
 import ssl
@@ -17,6 +18,7 @@ from trio_extreme import CertificateRefused, ConnectFailed, Settings, open_conne
 from trio_extreme.embedded import open_node
 
 OLD, NEW = trustme.CA(), trustme.CA()
+URLS = {"grpc": "esdb://127.0.0.1:2113?tlsCaFile={}", "tcp": "eventstores://127.0.0.1:1113?tls_ca_file={}"}
 
 
 def open_signed_by(authority, *, clients=None):
@@ -33,7 +35,7 @@ async def ping(settings, opening):
         await conn.ping()
 
 
-@pytest.fixture(params=["esdb://127.0.0.1:2113?tlsCaFile={}", "eventstores://127.0.0.1:1113?tls_ca_file={}"])
+@pytest.fixture(params=URLS.values())
 def settings(request, tmp_path, monkeypatch, autojump_clock):
     monkeypatch.chdir(tmp_path)
     OLD.cert_pem.write_to_path("ca.pem")
@@ -47,6 +49,29 @@ async def test_a_new_connection_trusts_only_the_new_ca(settings, tmp_path, monke
     await ping(settings.replace(page_size=5), open_signed_by(NEW))
     with pytest.raises(CertificateRefused, match=r"check that .*ca\.pem' has the CA of this server"):
         await ping(settings, open_signed_by(OLD))
+
+
+async def test_an_issuing_ca_is_trusted_without_its_root_and_its_siblings(settings):
+    issuer = NEW.create_child_ca()
+    issuer.cert_pem.write_to_path("ca.pem")
+    restarted = Settings.from_url(URLS["grpc" if settings.grpc else "tcp"].format("ca.pem"), first_attempts=1)
+    for each in (settings, restarted):
+        await ping(each, open_signed_by(issuer))
+        for other in (NEW, NEW.create_child_ca()):
+            with pytest.raises(CertificateRefused):
+                await ping(each, open_signed_by(other))
+        with pytest.raises(CertificateRefused):
+            await ping(each.replace(tls_server_name="es.example.test"), open_signed_by(issuer))
+
+
+async def test_a_deep_copy_is_equal_and_follows_the_file(settings):
+    original = settings.replace(gossip_tls=ssl.create_default_context(), endpoint_map={("a", 1): ("b", 2)})
+    first, second = copy.deepcopy([original, original])
+    assert (first, first is second) == (original, True)
+    assert first.endpoint_map is not original.endpoint_map
+    await ping(first, open_signed_by(OLD))
+    NEW.cert_pem.write_to_path("ca.pem")
+    await ping(first, open_signed_by(NEW))
 
 
 async def test_a_file_that_is_half_written_is_logged_once_and_not_used(settings, tmp_path, caplog):
