@@ -332,6 +332,21 @@ async def test_an_error_of_the_program_keeps_its_variables_while_a_call_is_stuck
     assert frame.f_locals == {"item": "tea"}
 
 
+async def test_an_update_of_a_group_that_is_cancelled_at_the_web_interface(autojump_clock):
+    async def connect(host, port):
+        if port == node.http_port:
+            limit.cancel()
+            await trio.sleep_forever()
+        return await node.connect(host, port)
+
+    async with open_node(port=None, version="23.10", users={"jane": User(OTHER, ("$ops",))}) as node:
+        settings = node.settings.replace(username="jane", password=OTHER)
+        async with te.open_connection(settings, connect=connect) as conn:
+            await conn.create_persistent("orders", "mailer")
+            with trio.CancelScope() as limit, reported(trio.Cancelled):
+                await conn.ensure_persistent("orders", "mailer", update=True)
+
+
 async def test_a_task_that_has_caught_the_error_of_a_send_keeps_running(autojump_clock):
     shared = trio.BrokenResourceError()
     has_sent = trio.Event()

@@ -65,8 +65,8 @@ class Call:
             if ":" in user.login:
                 raise InvalidArgument(f"username: {as_str(user.login)!r} contains a colon, which HTTP cannot express")
             header = authorization(user)
-            self.secrets = (header.partition(" ")[2], user.password)
-            self.authorization = {"authorization": Secret(header)}
+            self.secrets = (header.value.partition(" ")[2], user.password)
+            self.authorization = {"authorization": header}
 
     async def connect(self, node: Settings, address: Address | None = None) -> trio.abc.Stream:
         """Open a stream to a node, or with its settings to `address`. Raises `ConnectFailed`."""

@@ -19,7 +19,7 @@ import h11
 import trio
 
 from trio_extreme.errors import ConnectionLost, InvalidArgument, ProtocolError, ServerError
-from trio_extreme.model.secrets import clearing_locals
+from trio_extreme.model.secrets import Secret, clearing_locals
 from trio_extreme.model.values import Credentials, as_str
 
 Headers: TypeAlias = tuple[tuple[str, str], ...]
@@ -94,8 +94,8 @@ def _find(headers: Headers, name: str) -> str | None:
 # --- the client's side
 
 
-def authorization(credentials: Credentials) -> str:
-    """Return the value of the header `authorization`, which gRPC has too.
+def authorization(credentials: Credentials) -> Secret[str]:
+    """Return the value of the header `authorization`, which gRPC has too. Keep it wrapped until it is written.
 
     Raises `InvalidArgument` for a token with a control character. Over HTTP/2, that would end the whole connection.
     """
@@ -103,8 +103,8 @@ def authorization(credentials: Credentials) -> str:
         msg = f"token: its character {found.end()} is a line break or another that HTTP does not allow; remove it"
         raise InvalidArgument(msg)
     if credentials.token:
-        return f"Bearer {credentials.token}"
-    return "Basic " + b64encode(f"{as_str(credentials.login)}:{as_str(credentials.password)}".encode()).decode()
+        return Secret(f"Bearer {credentials.token}")
+    return Secret("Basic " + b64encode(f"{as_str(credentials.login)}:{as_str(credentials.password)}".encode()).decode())
 
 
 def ascii_authority(address: str) -> str:
@@ -150,7 +150,7 @@ async def _send_request(http: _HttpStream, host: str, request: Request) -> None:
     # There is one request for each stream, so the server need not keep it open.
     headers = [("host", ascii_authority(host)), ("connection", "close"), *request.headers]
     if request.user is not None:
-        headers.append(("authorization", authorization(request.user)))
+        headers.append(("authorization", authorization(request.user).value))
     if request.body or request.method not in ("GET", "HEAD"):
         headers.append(("content-length", str(len(request.body))))
     try:

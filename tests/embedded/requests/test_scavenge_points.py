@@ -127,7 +127,7 @@ async def test_a_follower_without_a_master_drops_its_reports(autojump_clock, sec
 
 
 def get(node, page, user="ops"):
-    header = ("authorization", authorization(Credentials(user, "changeit")))
+    header = ("authorization", authorization(Credentials(user, "changeit")).value)
     response = node.web.answer(Request("GET", f"/admin/scavenge/{page}", (header,)))
     return json.loads(response.body) if response.status == 200 else response.status
 
