@@ -1,11 +1,14 @@
-"""Leaves a node that has lost its cluster, as in a network partition.
+"""Leaves a node that has lost its cluster, as in a network partition, or that has stopped leading it.
 
-Such a node keeps its connections and subscriptions, answers heartbeats and serves reads, but gets no new events.
+A node that is cut off keeps its connections and subscriptions, answers heartbeats and reads, but gets no new events.
 
 Rule 1: the signs are that the node's own state stays leaderless, or that its gossip keeps showing no live leader. A
 follower that is cut off together with its leader shows only the second. The number of live nodes says nothing.
 Rule 2: a check that fails shows nothing, and a node is left only for one that accepts connections.
 Rule 3: a healthy session makes at most one request for this in `CHECK_INTERVAL`.
+Rule 4: a previous leader redirects writes, but serves reads, which can miss acknowledged events. So a connection that
+reads is moved to a new leader that answers. A move costs a live subscription events, so a connection with subscriptions
+moves only for a read since its node was last seen leading.
 """
 
 from __future__ import annotations
@@ -13,7 +16,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from math import inf
+from random import Random
 from typing import NamedTuple
 
 import trio
@@ -23,12 +28,17 @@ from trio_extreme.engine.connecting import only_node, open_stream
 from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.engine.gossip import LEADERLESS, Member
 from trio_extreme.engine.nodes import NodeAddress, NodeSelector, SeedAddress
-from trio_extreme.engine.session import Session
+from trio_extreme.engine.pending import OPEN
+from trio_extreme.engine.session import Session, SessionContext
 from trio_extreme.errors import AccessDenied, NotAuthenticated, NotMaster, ServerError, TrioExtremeError
+from trio_extreme.model.backoff import backoff
 from trio_extreme.model.nodes import Endpoint
+from trio_extreme.model.notices import Counters
+from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.reminders import Reminder
-from trio_extreme.net.transport import Connect
+from trio_extreme.net.transport import Address, Connect
 from trio_extreme.operations.base import RetryLater
+from trio_extreme.operations.node import Ping
 from trio_extreme.operations.reading import ReadEvent
 
 logger = logging.getLogger("trio_extreme.connection")
@@ -43,6 +53,10 @@ _RECHECK_INTERVAL = 2.0
 _RECHECK_TIME = 60.0
 """A leaderless node is checked more often, but only for a while: all clients do so during an outage."""
 
+_LONGEST_RETRY = 300.0
+"""The most seconds between two attempts to reach a new leader. The delay doubles, because all clients try."""
+
+_LEADING = ("Leader", "Master", "PreLeader", "PreMaster")
 _MAX_SOURCES = 20
 _PROBED_STREAM = "trio_extreme-leader-check"
 
@@ -62,6 +76,23 @@ class _Finding(NamedTuple):
         return self.state if self.state in LEADERLESS else f"{self.state}, but its gossip shows no live leader"
 
 
+class _Retries:
+    """When to try a new leader again that could not be reached, and when to warn of that."""
+
+    def __init__(self) -> None:
+        self.due = -inf
+        self._delays = backoff(CHECK_INTERVAL, _LONGEST_RETRY)
+        self._reminder: Reminder | None = None
+
+    def note_failure(self) -> bool:
+        """Schedule the next attempt, and return whether a warning is due."""
+        self.due = trio.current_time() + next(self._delays)
+        if self._reminder is None:
+            self._reminder = Reminder()
+            return True
+        return self._reminder.take()
+
+
 class IsolationWatch:
     """The checks of one session."""
 
@@ -77,12 +108,23 @@ class IsolationWatch:
         self._may_lead = self._node is None or self._node.is_master
         # Where to read the gossip over TCP, best first.
         self._sources: list[SeedAddress] = []
+        # The connection's number of reads when the node was last seen leading.
+        self._reads_at_leader = current.reads
+        self._retries = _Retries()
 
     async def run(self) -> None:
         """Return when the session is being left."""
         while True:
             state = await self._next_state(CHECK_INTERVAL)
-            if state is not None and state.is_leaderless and await self._watch_leaderless():
+            if state is None:
+                continue
+            if state.is_leaderless:
+                if await self._watch_leaderless():
+                    return
+            elif state.state in _LEADING:
+                self._reads_at_leader = self._current.reads
+                self._retries = _Retries()
+            elif self._wants_leader() and await self._follow_leader():
                 return
 
     async def _watch_leaderless(self) -> bool:
@@ -149,13 +191,61 @@ class IsolationWatch:
             again = await self._next_state(_RECHECK_INTERVAL)
             if again is None or not again.is_leaderless:
                 return False
-        if self._current.session is self._session:
+        if self._leave_for(target):
             logger.warning(
                 "the node at %s has lost its cluster (its state stays %s); moving to %s", self._address, state, address
             )
-            self._nodes.leave_for(target)
-            self._current.leave()
         return True
+
+    def _leave_for(self, target: NodeAddress | None) -> bool:
+        """Begin the move, unless the session is already ending. Return whether it was begun."""
+        if self._current.session is not self._session:
+            return False
+        self._nodes.leave_for(target)
+        self._current.leave()
+        return True
+
+    # --- following a new leader
+
+    def _wants_leader(self) -> bool:
+        """Return whether rule 4 calls for an attempt to move now."""
+        if not (self._nodes.is_cluster and self._nodes.follows) or trio.current_time() < self._retries.due:
+            return False
+        has_subscriptions = any(request.state is OPEN for request in self._session.requests.values())
+        return self._current.reads > (self._reads_at_leader if has_subscriptions else 0)
+
+    async def _follow_leader(self) -> bool:
+        """Begin to move to the leader if it answers, and return whether the session is ending."""
+        target: NodeAddress | None = None
+        with background_check("the new leader"):
+            target = await self._nodes.discovery.find_other(self._endpoint)
+            if target is not None and target.is_master:
+                await self._ping(target.address)
+                if self._leave_for(target):
+                    logger.info("the node at %s is not the leader; moving to %s", self._address, target.address)
+                return True
+        if self._retries.note_failure():
+            logger.warning(
+                "the node at %s is not the leader, and the connection cannot move to %s, so reads can miss the newest "
+                "events; make the leader's advertised address reachable, if necessary with endpoint_map",
+                self._address,
+                f"the leader at {target.address}" if target is not None and target.is_master else "the leader",
+            )
+        return False
+
+    async def _ping(self, address: Address) -> None:
+        """Raise an error unless this node answers. A forwarded port accepts connections even without a server."""
+        settings = self._settings
+        transport = self._current.transport
+        credentials = self._current.credentials
+        connect = partial(open_stream, settings, self._connect, address, is_first=False)
+        context = SessionContext(settings, transport, Counters(), Random(0), 0)  # noqa: S311 - for the id of one ping
+        session = transport.open_session(context, await connect(), address, connect)
+        with trio.fail_after(settings.attempt_timeout):
+            async with open_plain_nursery() as nursery:
+                nursery.start_soon(session.run)
+                await session.greet(partial(session.ask, Ping(), credentials), credentials)
+                nursery.cancel_scope.cancel()
 
     # --- the node's own state
 
