@@ -1,4 +1,4 @@
-"""Waits for a source that lags behind its leader, so that a cut-over or a check misses no acknowledged event.
+"""Waits for a source that lags behind its leader, so that a cut-over, a check or an export misses no event.
 
 A follower answers reads from what it has, even if it is cut off. Its connection stays on it: the leader is asked over a
 second connection. A leader that cannot be asked causes a notice and no error, because the follower may be complete.
@@ -6,52 +6,88 @@ second connection. A leader that cannot be asked causes a notice and no error, b
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
+from typing import Any, NamedTuple
 
 import trio
 
+from trio_extreme.client.connection import Connection
 from trio_extreme.copying.calls import retry
 from trio_extreme.copying.reading.servers import Server, Source
 from trio_extreme.engine.engine import Engine
-from trio_extreme.errors import NotMaster, TrioExtremeError
+from trio_extreme.engine.requests import RequestManager
+from trio_extreme.errors import NotMaster, StreamDeleted, StreamNotFound, TrioExtremeError
 from trio_extreme.model.values import ALL, Position
 from trio_extreme.net.waits import waiting_for
-from trio_extreme.operations.reading import LAST, ReadAll
+from trio_extreme.operations.reading import LAST, ReadAll, ReadStream
 
 _POLL = 0.2
+
+
+class Doubt(NamedTuple):
+    """Why a node may lack events that its leader has."""
+
+    reason: str
+    #: True if the node is known to lack some.
+    is_behind: bool
 
 
 async def wait_for_leaders_end(source: Source, notice: Callable[[str], object]) -> None:
     """Wait up to `operation_timeout` until the source has all that its leader has now. Otherwise, give a notice."""
     if not isinstance(source, Server):
         return
-    conn = source.conn
-    engine = conn._engine  # noqa: SLF001 - programs give a copy nothing but connections
     # An outage of the source itself is waited out, and does not count towards the timeout.
-    await retry(conn.head)
+    if doubt := await retry(wait_for_stream, source.conn, ALL):
+        notice(
+            "the source may lack the newest events of its cluster, so they may be neither copied nor compared: "
+            f"{doubt.reason}; repeat this with the leader as the source"
+        )
+
+
+async def wait_for_stream(conn: Connection, stream: str) -> Doubt | None:
+    """Wait up to `operation_timeout` until a node has all that its leader has now of a stream, or of `ALL`.
+
+    Returns None if it has. Raises the errors of a read at the node itself, such as `AccessDenied`.
+    """
+    engine = conn._engine  # noqa: SLF001 - programs give a copy nothing but connections
+    read_own_end = partial(_read_end, engine.requests.call, stream, require_master=False)
+    # An error of the node itself must not be blamed on its leader.
+    await read_own_end()
     deadline = engine.requests.deadline()
     try:
-        end = await _ask_for_end(engine, deadline)
+        end = await _ask_for_end(engine, stream, deadline)
     except TrioExtremeError as error:
-        reason = f"its leader cannot be asked ({error})"
-    else:
-        with trio.move_on_at(deadline), waiting_for("the source to catch up with its leader"):
-            while (await retry(conn.head)).commit < end.commit:  # noqa: ASYNC110 - nodes do not announce that
-                await trio.sleep(_POLL)
-            return
-        reason = f"it has not caught up with its leader within {engine.settings.operation_timeout:g} s"
-    notice(
-        f"the source may lack the newest events of its cluster, so they may be neither copied nor compared: {reason}; "
-        "repeat this with the leader as the source"
-    )
+        return Doubt(f"its leader cannot be asked ({error})", is_behind=False)
+    with trio.move_on_at(deadline), waiting_for("the source to catch up with its leader"):
+        while await retry(read_own_end) < end:  # noqa: ASYNC110 - nodes do not announce that
+            await trio.sleep(_POLL)
+        return None
+    reason = f"it has not caught up with its leader within {engine.settings.operation_timeout:g} s"
+    return Doubt(reason, is_behind=True)
 
 
-async def _ask_for_end(engine: Engine, deadline: float) -> Position:
-    read = ReadAll(Position(LAST, LAST), 1, backwards=False, resolve_links=False, require_master=True)
+async def _ask_for_end(engine: Engine, stream: str, deadline: float) -> int:
+    async def ask_through(requests: RequestManager) -> int:
+        ask = partial(requests.ask_leader, stream=stream, credentials=None, deadline=deadline)
+        return await _read_end(ask, stream, require_master=True)
+
     with suppress(NotMaster):
         # A follower rejects this read, whereas `ask_leader` would move the connection away from it.
-        await engine.requests.call(read, deadline=deadline)
-        return (await engine.requests.ask_leader(read, ALL, None, deadline)).at
+        await _read_end(partial(engine.requests.call, deadline=deadline), stream, require_master=True)
+        return await ask_through(engine.requests)
     async with engine.visit_leader() as requests:
-        return (await requests.ask_leader(read, ALL, None, deadline)).at
+        return await ask_through(requests)
+
+
+async def _read_end(ask: Callable[[Any], Awaitable[Any]], stream: str, *, require_master: bool) -> int:
+    """Return the commit position at the end of the log, or a stream's last event number. Without a stream, -1."""
+    if stream == ALL:
+        end = ReadAll(Position(LAST, LAST), 1, backwards=False, resolve_links=False, require_master=require_master)
+        return int((await ask(end)).at.commit)
+    last = ReadStream(stream, LAST, 1, backwards=True, resolve_links=False, require_master=require_master)
+    try:
+        return int((await ask(last)).last_number)
+    except (StreamNotFound, StreamDeleted):
+        return -1
