@@ -2,15 +2,17 @@
 
 import re
 import ssl
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 import trio
 import trustme
 
-from tests.cli.shell import run
+from tests.cli.shell import InThread, run
 from tests.documents.pages import read_page
-from trio_extreme import NewEvent, NotAuthenticated, Settings, open_connection
+from tests.support.apis import each_api
+from trio_extreme import Credentials, MemoryCheckpoints, NewEvent, NotAuthenticated, Settings, open_connection
+from trio_extreme.embedded import User
 from trio_extreme.net.transport import default_context
 
 PAGE = read_page("connecting")
@@ -41,7 +43,8 @@ def test_a_service_gets_a_user_of_its_own(start_server, authority, monkeypatch):
     address = f"127.0.0.1:{start_server(version='26.1', http_tls=context).http_port}"
     monkeypatch.setenv("TRIO_EXTREME_PASSWORD", "changeit")
     monkeypatch.setenv("TRIO_EXTREME_NEW_PASSWORD", "n@w/secret")
-    for line in re.findall(r"^trio-extreme (user .+)$", PAGE, re.MULTILINE):
+    (creation,) = re.findall(r"^trio-extreme (user create shop .+)$", read_page("metadata"), re.MULTILINE)
+    for line in [creation, *re.findall(r"^trio-extreme (user .+)$", PAGE, re.MULTILINE)]:
         assert run(line.replace("es.example.com:2113", address)).code == 0
 
     async def append_as(login, password):
@@ -62,3 +65,65 @@ def test_a_service_gets_a_user_of_its_own(start_server, authority, monkeypatch):
     for login in ("ops", "admin"):
         with pytest.raises(NotAuthenticated):
             trio.run(append_as, login, "changeit")
+
+
+@pytest.fixture(params=["eventstores", "esdb"])
+def service(request, start_server, authority, tmp_path):
+    """A node with the plain user `shop`, and the environment and the password file of that user's service."""
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    authority.issue_cert("127.0.0.1").configure_cert(context)
+    server = start_server(version="23.10", tls=context, http_tls=context, users={"shop": User("old")})
+    file = tmp_path / "password"
+    file.write_bytes(b"old\n")
+    port = server.http_port if request.param == "esdb" else server.port
+    environ = {"TRIO_EXTREME_URL": f"{request.param}://shop@127.0.0.1:{port}", "TRIO_EXTREME_PASSWORD_FILE": str(file)}
+    return server, environ, file
+
+
+async def change_on_server(face, server, conn):
+    """Run the page's command, and wait until the node has forgotten the old password."""
+    (reset,) = re.findall(r"^ +trio-extreme (user .+)$", PAGE, re.MULTILINE)
+    with InThread(reset.replace("es.example.com:2113", f"127.0.0.1:{server.http_port}")) as command:
+        assert command.finish().code == 0
+    with suppress(NotAuthenticated):
+        while True:
+            await face.do(conn.last_number("orders", credentials=Credentials("shop", "old")))
+            await face.sleep(0.1)
+
+
+@pytest.mark.slow
+@each_api
+def test_the_password_of_a_running_service_is_changed(face, service, monkeypatch):
+    server, environ, file = service
+    monkeypatch.setenv("TRIO_EXTREME_PASSWORD", "changeit")
+    monkeypatch.setenv("TRIO_EXTREME_NEW_PASSWORD", "new")
+    checkpoints = MemoryCheckpoints()
+    handled = []
+
+    async def handle(event):
+        handled.append(event.type)
+
+    @asynccontextmanager
+    async def open_replica():
+        async def place(kind):
+            await face.do(listener.reached(await face.do(conn.append("orders", NewEvent(kind)))))
+
+        async with face.block(face.module.open_connection(Settings.from_env(environ))) as conn:
+            listener = face.module.Listener(conn, "orders", face.function(handle), checkpoints=checkpoints)
+            async with face.block(face.module.run_listeners(listener)):
+                yield conn, place
+
+    async def main():
+        async with open_replica() as (conn, place):
+            file.write_bytes(b"new\n")
+            await place("AfterFile")
+            await change_on_server(face, server, conn)
+            assert await face.do(conn.last_number("orders")) == 0
+            await place("AfterServer")
+            server.restart()
+            await place("AfterOutage")
+        async with open_replica() as (conn, place):
+            await place("AfterDeploy")
+
+    face.run(main())
+    assert handled == ["AfterFile", "AfterServer", "AfterOutage", "AfterDeploy"]
