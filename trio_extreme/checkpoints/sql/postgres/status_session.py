@@ -31,11 +31,15 @@ from trio_extreme.checkpoints.sql.statuses import STATUSES, Postponed
 from trio_extreme.checkpoints.sql.store import OBSERVER
 from trio_extreme.errors import CheckpointError
 
-_CREATION_TIME = 1.0
-"""Seconds of one write for creating tables, which keeps listeners from starting and delays the other rows."""
+_CREATION_TIME = 5.0
+"""Seconds after which a transaction creates no further table. No listener can start while it lasts."""
+_LOCK_TIME = 1.0
+"""Seconds for which one write tries to take the lock that creating a table needs. The other rows wait meanwhile."""
 _LOCK_INTERVAL = 0.1
-"""Seconds between two attempts to take the lock that creating a table needs."""
+"""Seconds between two attempts to take that lock."""
 
+# With a LIMIT, the planner looks up each table, instead of comparing each schema with the tables of all versions.
+_IN_SCHEMA = "SELECT oid FROM pg_class WHERE relnamespace = pg_namespace.oid AND relname ="
 # It reads only the catalog, so no locked or forbidden table can make it fail. A request that still waits counts as a
 # lock, because ours would queue behind it. The session's own locks identify the database: `pg_database` may be revoked.
 _SURVEY = f"""
@@ -43,7 +47,7 @@ _SURVEY = f"""
         SELECT relation, mode FROM locks WHERE database IN (SELECT database FROM locks WHERE pid = pg_backend_pid())
     )
     SELECT nspname, CAST(checkpoints.oid AS bigint), pg_table_is_visible(checkpoints.oid),
-        EXISTS (SELECT FROM pg_index WHERE indrelid = checkpoints.oid AND indisunique),
+        (SELECT bool_or(indisunique) FROM pg_index WHERE indrelid = checkpoints.oid),
         statuses.oid IS NOT NULL,
         coalesce(statuses.oid, checkpoints.oid) IN (
             SELECT relation FROM here
@@ -51,9 +55,8 @@ _SURVEY = f"""
         ),
         statuses.oid IN (SELECT relation FROM here WHERE mode IN ('RowShareLock', 'RowExclusiveLock'))
     FROM pg_namespace
-        LEFT JOIN pg_class AS checkpoints
-            ON checkpoints.relnamespace = pg_namespace.oid AND checkpoints.relname = '{TABLE_NAME}'
-        LEFT JOIN pg_class AS statuses ON statuses.relnamespace = pg_namespace.oid AND statuses.relname = '{STATUSES}'
+        LEFT JOIN LATERAL ({_IN_SCHEMA} '{TABLE_NAME}' LIMIT 1) AS checkpoints ON true
+        LEFT JOIN LATERAL ({_IN_SCHEMA} '{STATUSES}' LIMIT 1) AS statuses ON true
     WHERE nspname = ANY (
         current_schemas(false) || ARRAY(SELECT CAST(json_array_elements_text(CAST(CAST(%s AS text) AS json)) AS name))
     )
@@ -71,7 +74,7 @@ class _Schema(NamedTuple):
     checkpoints_id: int | None = None
     #: Whether its table of checkpoints is the first on the search path.
     is_first: bool | None = None
-    checkpoints_have_key: bool = False
+    checkpoints_have_key: bool | None = None
     has_statuses: bool = False
     is_locked: bool | None = None
     #: Whether a transaction may have locked rows of the status table. `pg_locks` does not show which.
@@ -142,15 +145,15 @@ class SharedStatusWriter:
     async def _create_tables(self, rows: Sequence[_Row]) -> dict[_Row, CheckpointError]:
         """Create the tables of these rows. Return an error for each row that still has none."""
         errors: dict[_Row, CheckpointError] = {}
-        deadline = monotonic() + _CREATION_TIME
+        deadline = monotonic() + _LOCK_TIME
         while rows:
-            errors |= await self._attempt(partial(self._create, deadline=deadline), rows, self._is_over)
+            errors |= await self._attempt(self._create, rows, self._is_over)
             rows = [row for row in rows if row not in errors and not _has_table(row)]
             if not rows or self._is_over() or monotonic() > deadline:
                 break
             await trio.sleep(_LOCK_INTERVAL)
         for row in rows:
-            errors[row] = Postponed(f"{self._describe(row)} cannot be created while another session runs setup")
+            errors[row] = Postponed(f"{self._describe(row)} is not created yet, as while another session runs setup")
         return errors
 
     def _find_obstacle(self, row: _Row) -> CheckpointError | None:
@@ -216,7 +219,7 @@ class SharedStatusWriter:
             name = row.wanted
             row.schema = first if name is None else found.get(name, _Schema(name))
 
-    def _create(self, rows: Sequence[_Row], deadline: float) -> None:
+    def _create(self, rows: Sequence[_Row]) -> None:
         created = []
         with tables.read_committed(self._connection):
             # `IF NOT EXISTS` fails if another session creates the same at that moment.
@@ -224,6 +227,7 @@ class SharedStatusWriter:
                 return
             # This looks for a running restore, which would fail at a table that exists already.
             tables.check_table(self._connection, _checkpoints_of(rows[0]))
+            deadline = monotonic() + _CREATION_TIME
             for row in rows:
                 self._connection.execute(row.format(statuses.CREATE))
                 created.append(row)
@@ -256,7 +260,7 @@ def _has_table(row: _Row) -> bool:
 def _checkpoints_of(row: _Row) -> Table:
     assert row.schema is not None
     assert row.schema.checkpoints_id is not None
-    return Table(row.schema.checkpoints_id, row.schema.name, row.schema.checkpoints_have_key)
+    return Table(row.schema.checkpoints_id, row.schema.name, has_key=True)
 
 
 @asynccontextmanager
