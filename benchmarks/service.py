@@ -95,7 +95,7 @@ class Service:
         authority.cert_pem.write_to_path(str(folder / "ca.pem"))
         authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(str(folder / "node.pem"))
         tls = "--tls-cert", folder / "node.pem", "--https"
-        self._start("trio_extreme", "serve", "--as", "26.1", "--http-port", port, *tls, "--json").read()
+        self.start("trio_extreme", "serve", "--as", "26.1", "--http-port", port, *tls, "--json").read()
         self.url = f"kurrentdb://admin:changeit@127.0.0.1:{port}?tlsCaFile={folder / 'ca.pem'}"
         self.application = Application(self.dsn)
         self.application.start()
@@ -103,12 +103,12 @@ class Service:
         stack.callback(self.application.should_end.set)
 
     def start_replica(self) -> Program:
-        replica = self._start("benchmarks.service_replica", self.url, self.dsn, self.models, self._commands)
+        replica = self.start("benchmarks.service_replica", self.url, self.dsn, self.models, self._commands)
         replica.read()
         return replica
 
     def start_side(self, side: str) -> Program:
-        program = self._start("benchmarks.service_combined", side, self.url, self.dsn, self.models)
+        program = self.start("benchmarks.service_combined", side, self.url, self.dsn, self.models)
         program.read()
         return program
 
@@ -135,7 +135,7 @@ class Service:
         assert handled == {model: written[type_of(model)] for model in range(self.models)}
         return sum(len(numbers) for streams in written.values() for numbers in streams.values())
 
-    def _start(self, *arguments: object) -> Program:
+    def start(self, *arguments: object) -> Program:
         program = Program(*arguments, is_quiet="serve" in arguments)
         self._stack.callback(program.kill)
         return program
