@@ -66,11 +66,11 @@ class Deployment:
         # The process id and the replica of each session that may be ended.
         self._abandoned = set()
 
-    async def start(self, release, *, version=None, stream=ALL, store_timeout=60):
+    async def start(self, release, *, version=None, stream=ALL, store_timeout=60, has_own_versions=False):
         self._started += 1
         name = f"{release}-{self._started}"
         output = self._folder / f"{name}.out"
-        arguments = json.dumps([name, self._url, self._dsn, version, stream, store_timeout])
+        arguments = json.dumps([name, self._url, self._dsn, version, stream, store_timeout, has_own_versions])
         with output.open("wb") as stdout:
             # Python looks in the current folder first, so the child finds that package and today's tests.
             process = await trio.lowlevel.open_process(

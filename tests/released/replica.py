@@ -72,7 +72,11 @@ async def stall(db, place, wait):
         await db.run(function, lambda: asyncio.run_coroutine_threadsafe(wait(), loop).result())
 
 
-async def serve(replica, url, dsn, version, stream, *, store_timeout):
+def own_version(listener, version):
+    return ReadModelVersion(listener.replace("-", "_"), version)
+
+
+async def serve(replica, url, dsn, version, stream, *, store_timeout, has_own_versions):
     gates = defaultdict(asyncio.Event)
 
     async def wait_at(gate, name):
@@ -96,12 +100,15 @@ async def serve(replica, url, dsn, version, stream, *, store_timeout):
 
     conn = aio.open_connection(url)
     model = version and ReadModelVersion("model", version)
-    store = PostgresCheckpoints(dsn, setup=SETUP, version=model, timeout=store_timeout)
-    common = {"checkpoints": store, "standby": True, "on_error": DeadLetter(), "on_ahead": "raise"}
+    make_store = partial(PostgresCheckpoints, dsn, setup=SETUP, timeout=store_timeout)
+    stores = dict.fromkeys(LISTENERS, make_store(version=model))
+    if has_own_versions:
+        stores = {name: make_store(version=own_version(name, version)) for name in LISTENERS}
+    common = {"standby": True, "on_error": DeadLetter(), "on_ahead": "raise"}
     if stream == ALL:
         common["filter"] = Filter.by_stream("orders-")
     listeners = [
-        aio.Listener(conn, stream, handlers_of(name, style), name=name, **common, **options)
+        aio.Listener(conn, stream, handlers_of(name, style), name=name, checkpoints=stores[name], **common, **options)
         for name, (style, options) in LISTENERS.items()
     ]
     lines = asyncio.StreamReader()
@@ -113,5 +120,5 @@ async def serve(replica, url, dsn, version, stream, *, store_timeout):
 
 
 if __name__ == "__main__":
-    *arguments, seconds = json.loads(sys.argv[1])
-    asyncio.run(serve(*arguments, store_timeout=seconds))
+    *arguments, seconds, has_own_versions = json.loads(sys.argv[1])
+    asyncio.run(serve(*arguments, store_timeout=seconds, has_own_versions=has_own_versions))
