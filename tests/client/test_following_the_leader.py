@@ -93,21 +93,21 @@ async def test_a_subscriber_stays_until_it_reads(grpc):
 
 @both_protocols
 @pytest.mark.parametrize("mode", ["read", "replica", "any"])
-async def test_other_modes_stay(grpc, mode):
+async def test_other_modes_stay(grpc, mode, caplog):
     async with open_reader(grpc, mode=mode) as (scene, conn):
         scene.cluster.resign()
         await keep_reading(conn, 40)
-        assert conn.statistics().reconnects == 0
+        assert (conn.statistics().reconnects, caplog.text) == (0, "")
 
 
 @both_protocols
-async def test_the_single_address_of_a_follower_stays(grpc):
+async def test_the_single_address_of_a_follower_stays(grpc, caplog):
     async with open_scene(grpc, users=USERS) as scene:
         await scene.append()
         await trio.sleep(1)
-        async with scene.open(single=scene.cluster.replicas[0], **LOGIN) as conn:
+        async with scene.open(single=scene.cluster.replicas[0], **LOGIN) as conn, conn.subscribe_live("people"):
             await keep_reading(conn, 40)
-            assert conn.statistics().reconnects == 0
+            assert (conn.statistics().reconnects, caplog.text) == (0, "")
 
 
 @both_protocols
