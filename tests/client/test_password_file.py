@@ -10,6 +10,7 @@ from traceback import walk_tb
 import pytest
 import trio
 
+from tests.support.listening import Seen, listen
 from tests.support.systems import WINDOWS
 from trio_extreme import (
     Credentials,
@@ -216,6 +217,23 @@ async def test_a_call_names_a_file_that_has_vanished_and_works_once_it_is_back(f
             await conn.append("orders", NewEvent("Placed"))
         file.write_bytes(b"second")
         assert (await conn.append("orders", NewEvent("Placed"))).last == 0
+
+
+@each_protocol
+@pytest.mark.parametrize("meanwhile", [b"first", b""], ids=["old", "empty"])
+async def test_a_listener_waits_for_a_file_that_is_written_late(file, grpc, meanwhile, autojump_clock):
+    seen = Seen()
+    async with open_site(file, grpc) as site, site.connect() as conn:
+        await conn.append("people", NewEvent("Born"))
+        file.write_bytes(meanwhile)
+        await site.reset_password("second")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(listen(conn, seen).run)
+            await trio.sleep(5)
+            assert seen.checkpoints == []
+            file.write_bytes(b"second")
+            assert await seen.wait_for(1) == [0]
+            nursery.cancel_scope.cancel()
 
 
 @needs_posix_files
