@@ -49,6 +49,7 @@ async def test_a_read_after_an_election(version, autojump_clock):
     # kurrentdbclient cannot run under a mock clock. The next test shows this result.
     theirs = ["Before", "After"]
     row.check(theirs=theirs, ours=await read_around_election(), remedied=await read_around_election(**row.arguments()))
+    assert await read_around_election(delay=15) == theirs
 
 
 def test_kurrentdbclient_reads_from_the_new_leader(version):
