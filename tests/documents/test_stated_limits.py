@@ -5,6 +5,7 @@ from functools import partial
 import pytest
 import trio
 
+from tests.aggregates.accounts import Deposited, accounts_on, changes_in
 from tests.checkpoints.models import SqliteModel
 from tests.documents.versioned import block_with, edited
 from tests.examples.processes import TIMEOUT, running, url_of
@@ -80,6 +81,18 @@ async def test_a_key_that_changes_at_a_restart_skips_and_repeats_events(postgres
     assert bank.booked() == {"account-b": [0, 1, 0, 1]}
     await listener.rebuild(bank.clear)
     await bank.check(partitions=16)
+
+
+@pytest.mark.parametrize(("purpose", "for_ben"), [("salary", []), ("salary:{name}", [100])])
+async def test_one_cause_pays_each_recipient_only_if_the_purpose_names_them(conn, purpose, for_ben):
+    source = edited(block_with("salary:", "py", "workflows"), ("salary:{name}", purpose))
+    await conn.append("payroll", NewEvent("Approved"))
+    event = await conn.read_event("payroll", 0)
+    names = {}
+    exec(source, names)  # noqa: S102 - our own guide
+    for _delivery in range(2):
+        await names["pay_salaries"](accounts_on(conn), lambda *_: ([Deposited(-100)], [Deposited(100)]), event)
+    assert (await changes_in(conn, "account-ana"), await changes_in(conn, "account-ben")) == ([100], for_ben)
 
 
 async def test_a_patch_without_atomic_applies_a_dead_letter_that_its_retry_applies_again(service):
