@@ -1,5 +1,7 @@
 """A service calls `ensure_persistent` for a group that an operator or another client has created."""
 
+import re
+from ast import literal_eval
 from contextlib import asynccontextmanager
 
 import pytest
@@ -12,6 +14,7 @@ from trio_extreme import (
     ALL,
     START,
     AccessDenied,
+    Connection,
     Credentials,
     OutcomeUnknown,
     PersistentSettings,
@@ -20,6 +23,7 @@ from trio_extreme import (
     open_connection,
 )
 from trio_extreme.embedded import User, open_cluster, open_node
+from trio_extreme.wire.commands import Command
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
@@ -136,3 +140,78 @@ async def test_a_plain_user_waits_until_the_server_has_loaded_its_groups(version
                 nursery.start_soon(admin.restart_groups)
                 await trio.sleep(1)
                 assert await conn.ensure_persistent("orders", "g") is False
+
+
+# --- an update that resets settings
+
+INHERITED = {
+    "start_from": 1,
+    "resolve_link_tos": True,
+    "message_timeout": 1.5,
+    "checkpoint_after_time": 0.25,
+    "max_retry_count": 0,
+    "named_consumer_strategy": "DispatchToSingle",
+}
+
+
+async def ensure_with_update(conn, *arguments):
+    await conn.ensure_persistent(*arguments, update=True)
+
+
+UPDATES = [ensure_with_update, Connection.update_persistent]
+
+
+def resets(caplog):
+    """Return the old values of each WARNING about a reset."""
+    records = [one for one in caplog.records if getattr(one, "trio_extreme_code", None) == "group-settings-reset"]
+    assert {record.levelname for record in records} <= {"WARNING"}
+    return [
+        {name: literal_eval(value) for name, value in re.findall(r"(\w+)=([^,]+)", record.message)}
+        for record in records
+    ]
+
+
+@pytest.mark.parametrize(("version", "protocol"), SERVERS + OLD_SERVERS[:-1])
+@pytest.mark.parametrize("user", ["admin", "ops"])
+@pytest.mark.parametrize("update", UPDATES)
+async def test_one_warning_has_the_values_that_restore_the_settings(version, protocol, user, update, caplog):
+    inherited = PersistentSettings(**INHERITED, buffer_size=300)
+    wanted = PersistentSettings(buffer_size=400)
+    async with connected(version, protocol, user) as (node, conn):
+        await conn.create_persistent("orders", "g", inherited)
+        await update(conn, "orders", "g", wanted)
+        (old_values,) = resets(caplog)
+        assert old_values == INHERITED
+        await update(conn, "orders", "g", wanted.replace(**old_values))
+        async with open_admin(node.settings, connect=node.connect) as admin:
+            assert (await admin.group("orders", "g")).settings == inherited.replace(buffer_size=400)
+    assert len(resets(caplog)) == 1
+
+
+@pytest.mark.parametrize("update", UPDATES)
+async def test_the_old_start_of_a_group_on_all_is_a_position(update, caplog):
+    async with connected("26.1", "grpc", "admin") as (_, conn):
+        position = (await conn.append("orders", new_events(1))).position
+        await conn.create_persistent(ALL, "g", PersistentSettings(start_from=position))
+        await update(conn, ALL, "g", PersistentSettings())
+        await update(conn, ALL, "g", PersistentSettings())
+    assert caplog.text.count("has reset") == 1
+    assert f"start_from={position!r}" in caplog.text
+
+
+@pytest.mark.parametrize(("version", "protocol"), SERVERS)
+@pytest.mark.parametrize("update", UPDATES)
+async def test_a_denied_update_reports_no_reset(version, protocol, update, caplog):
+    async with connected(version, protocol) as (_, conn):
+        await conn.create_persistent("orders", "g", PersistentSettings(**INHERITED), credentials=ADMIN)
+        with pytest.raises(AccessDenied):
+            await update(conn, "orders", "g", PersistentSettings())
+    assert not caplog.records
+
+
+async def test_an_update_does_not_wait_long_for_the_old_settings():
+    async with connected("23.10", "tcp", "admin") as (node, conn):
+        await conn.create_persistent("orders", "g")
+        node.faults.drop_reply(Command.READ_EVENT, count=100)
+        with trio.fail_after(2.5):
+            await conn.update_persistent("orders", "g", PersistentSettings(max_retry_count=1))

@@ -112,7 +112,9 @@ async def test_a_group_resumes_at_its_checkpoint_whatever_its_workers_ask_for(
     assert await new.last_number("$persistentSubscriptionConfig") == lists
     async with open_admin(nodes[new].settings, connect=nodes[new].connect) as admin:
         assert (await admin.group("orders", "g")).settings == settings.replace(start_from=3)
-    assert not any(codes(caplog))
+    # The first update has reset the other settings of FROM_START.
+    assert list(filter(None, codes(caplog))) == ["group-settings-reset"]
+    assert "start_from" not in caplog.text
 
 
 @pytest.mark.parametrize("user", [None, OPS])
@@ -239,7 +241,7 @@ async def test_an_explicit_update_ends_the_mark(waiting, caplog):
     await new.update_persistent("orders", "g", DEFAULTS.replace(start_from=4))
     assert await drain_numbers(new, "orders") == [4]
     assert await start_worker(new) == []
-    assert codes(caplog) == ["group-start-moved"]
+    assert codes(caplog) == ["group-start-moved", "group-settings-reset"]
 
 
 async def test_deleting_the_group_removes_the_mark(waiting):
@@ -283,7 +285,7 @@ async def test_a_worker_reports_a_mark_that_it_does_not_understand(conn, mark, c
     await conn.create_persistent("orders", "g", DEFAULTS.replace(start_from=2))
     await conn.update_metadata(CHECKPOINTS, custom={KEY: mark})
     await start_worker(conn)
-    assert codes(caplog) == ["group-start-moved"]
+    assert codes(caplog) == ["group-start-moved", "group-settings-reset"]
     assert "unknown whether a cut-over" in caplog.text
 
 
@@ -329,7 +331,7 @@ async def test_a_move_is_carried_out_and_logged(start_server, caplog, *, version
     await conn.create_persistent("orders", "g", DEFAULTS.replace(start_from=before))
     await conn.append("orders", new_events(3))
     assert await start_worker(conn, DEFAULTS.replace(start_from=after, max_retry_count=1)) == numbers
-    assert codes(caplog) == ["group-start-moved"]
+    assert codes(caplog) == ["group-start-moved"] + ["group-settings-reset"] * (after is END and before is not END)
     assert "Place." not in caplog.text
     assert "unknown" not in caplog.text
 
@@ -353,7 +355,7 @@ async def test_a_group_with_a_checkpoint_does_not_move(start_server, user, expec
     await start_worker(conn, FROM_START)
     await conn.append("orders", new_events(1))
     assert await start_worker(conn, EAGER, credentials=user) == [3]
-    assert codes(caplog) == expected
+    assert codes(caplog) == [*expected, "group-settings-reset"]
     assert ("unknown whether it has a checkpoint" in caplog.text) is bool(expected)
 
 
