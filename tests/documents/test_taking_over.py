@@ -34,7 +34,7 @@ pytestmark = pytest.mark.slow
 
 PAGE = read_page("taking-over")
 TAKE_OVER, GO_BACK = re.findall(r"^```sql\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
-(CHECK,) = re.findall(r"^```py\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
+CHECK = re.findall(r"^```py\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)[0]
 (OF_STREAM,) = re.findall(r"`(max\(handled\).*?)`", PAGE)
 
 TABLES = """
@@ -212,8 +212,10 @@ def test_take_over_go_back_and_take_over_again_while_writes_go_on(server, client
                 break
             # The position does not belong to an event. The page's remedy is to handle one over gRPC.
             shop.listen_until(shop.has_more_rows(), address=server.connection_string)
-        with pytest.raises(CheckpointError):
+        with pytest.raises(CheckpointError, match=r"old consumer again.*taking-over\.md"):
             shop.listen()
+        with pytest.raises(CheckpointError, match=r"old consumer again.*taking-over\.md"):
+            shop.listen(partitions=2)
         shop.take_over_from_running_consumer()
     shop.assert_complete()
     shop.listen(rebuild)
