@@ -27,6 +27,7 @@ from tests.support.helpers import new_events
 from tests.support.postgres import PASSWORD, find_programs, query, running_postgres
 from tests.support.postgres_relay import Relay, relaying
 from trio_extreme import CheckpointError, Listener, PostgresCheckpoints, open_connection, run_listeners
+from trio_extreme.checkpoints import DatabaseUnavailable
 from trio_extreme.checkpoints.sql.postgres.locks import lock_key
 from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints
 
@@ -426,7 +427,9 @@ async def test_the_search_for_poolers_needs_only_one_further_session(database, p
     assert len(sessions) == 2
 
 
-async def test_stores_with_one_address_search_for_poolers_once_a_minute(dsn, pgbouncer, monkeypatch):
+async def test_stores_with_one_address_search_for_poolers_again_only_after_a_lost_connection(
+    dsn, pgbouncer, monkeypatch
+):
     async def count_logins(stores):
         balancer.logins = 0
         async with trio.open_nursery() as nursery:
@@ -434,10 +437,19 @@ async def test_stores_with_one_address_search_for_poolers_once_a_minute(dsn, pgb
                 nursery.start_soon(PostgresCheckpoints(f"{balancer.dsn}?sslmode=disable").load, "people")
         return balancer.logins
 
+    async def lose_a_connection():
+        with pytest.raises(DatabaseUnavailable):
+            async with PostgresCheckpoints(f"{balancer.dsn}?sslmode=disable").begin("people") as db:
+                await db.execute("SELECT pg_terminate_backend(pg_backend_pid())")
+
     with relaying(dsn, Balancer(cycle([port_of(pgbouncer("session", default_pool_size=30))]))) as balancer:
         assert await count_logins(10) == 10 * 2 + 8
-        monkeypatch.setattr("trio_extreme.checkpoints.sql.postgres.heartbeat._SEARCH_INTERVAL", 0)
+        await lose_a_connection()
+        assert await count_logins(1) == 2
+        # A minute has passed.
+        monkeypatch.setattr("trio_extreme.checkpoints.sql.postgres.pooler_search._SEARCH_INTERVAL", 0)
         assert await count_logins(1) == 2 + 8
+        assert await count_logins(1) == 2
 
 
 # --- large results

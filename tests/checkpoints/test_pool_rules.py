@@ -54,6 +54,9 @@ class Session:
     def work_for(self, main, marks):
         self.main = main
 
+    def is_apart_from(self, main):
+        return False
+
     async def adopt(self, connection):
         await trio.sleep(connection.database.setup_time)
         connection.pid = 1

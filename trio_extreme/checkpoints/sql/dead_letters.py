@@ -38,10 +38,22 @@ _IN_PARTITION = " AND mod(CAST(key_hash AS numeric), CAST(%s AS integer)) = CAST
 _DELETE = "DELETE FROM {table} AS entry WHERE listener = %s"
 _UPDATE = "UPDATE {table} SET error = %s, is_gone = %s WHERE listener = %s"
 _REQUEST = "UPDATE {table} AS entry SET requests = requests + 1 WHERE listener = %s"
-_UNLESS_LOCKED = """ AND (key_hash, checkpoint, prepare_position) IN (
-    SELECT key_hash, checkpoint, prepare_position FROM {table} AS entry WHERE listener = %s{conditions}
-    FOR UPDATE SKIP LOCKED
-)"""
+
+# A bad deploy fills the table before PostgreSQL has statistics, and a prepared statement keeps the plan that it got for
+# an empty table. So these statements leave no choice of a plan that runs a subquery for each row: they sort once, and
+# IS TRUE turns IN from a join into the lookup in a hash table.
+_PRIMARY_KEY = "key_hash, checkpoint, prepare_position"
+_OF_HEADS = f"""
+    SELECT DISTINCT ON (key_hash) {{columns}} FROM {{table}} WHERE listener = %s{{scope}} AND is_gone = 0
+    ORDER BY {_PRIMARY_KEY}
+"""  # noqa: S608 - constants
+_AMONG_HEADS = f" AND is_gone = 0 AND ({_PRIMARY_KEY}) IN ({_OF_HEADS.replace('{columns}', _PRIMARY_KEY)}) IS TRUE"
+_REQUEST_UNLESS_LOCKED = f"""
+    {_REQUEST}{{scope}} AND ({_PRIMARY_KEY}) IN (
+        SELECT {_PRIMARY_KEY} FROM {{table}} WHERE listener = %s{{scope}}{{among}} FOR UPDATE SKIP LOCKED
+    ) IS TRUE
+"""  # noqa: S608 - constants
+
 _SUMMARY = "SELECT count(*), min(added), max(added), sum(requests) FROM {table} WHERE listener = %s"
 
 _IN_STREAM = -1
@@ -121,7 +133,9 @@ class DeadLetterTable:
         return found
 
     async def heads(self) -> list[Row]:
-        return await self._select(_IS_HEAD)
+        if self._session.statements is SQLITE:
+            return await self._select(_IS_HEAD)
+        return await self._postgres_heads("")
 
     async def head(self, key: int) -> Row | None:
         found = await self._select(_OF_KEY + " AND is_gone = 0" + _IN_ORDER + " LIMIT 1", str(key))
@@ -161,29 +175,35 @@ class DeadLetterTable:
 
         Return the heads that were skipped because a running retry has locked them. Pass these to `repeat_request`.
         """
-        conditions = _IS_HEAD if key is None else _IS_HEAD + _OF_KEY
+        scope = "" if key is None else _OF_KEY
         parameters = () if key is None else (str(key),)
         if self._session.statements is SQLITE:
             # SQLite has no row locks. A transaction that reads first would fail instead of waiting for another writer.
-            await self._run(_REQUEST + conditions, *parameters)
+            await self._run(_REQUEST + _IS_HEAD + scope, *parameters)
             return []
-        before = await self._select(conditions, *parameters)
-        if await self._request_unless_locked(conditions, *parameters) == len(before):
+        before = await self._postgres_heads(scope, *parameters)
+        if await self._request_unless_locked(scope, *parameters, only_heads=True) == len(before):
             return []
-        unchanged = {(row.key, row.checkpoint, row.requests) for row in await self._select(conditions, *parameters)}
+        unchanged = {(row.key, row.checkpoint, row.requests) for row in await self._postgres_heads(scope, *parameters)}
         return [row for row in before if (row.key, row.checkpoint, row.requests) in unchanged]
 
     async def repeat_request(self, head: Row) -> bool:
         """Record a request at a head that was skipped. Return False if its retry is still running."""
-        if await self._request_unless_locked(_IS_ROW, *_primary_key(head.key, head.checkpoint)):
+        if await self._request_unless_locked(_IS_ROW, *_primary_key(head.key, head.checkpoint), only_heads=False):
             return True
         current = await self.head(head.key)
         return current is None or current.checkpoint != head.checkpoint
 
-    async def _request_unless_locked(self, conditions: str, *parameters: object) -> int:
+    async def _request_unless_locked(self, scope: str, *parameters: object, only_heads: bool) -> int:
         # Waiting for a retry that hangs would keep the heads of all other keys locked.
-        sql = _REQUEST + _UNLESS_LOCKED.replace("{conditions}", conditions)
-        return (await self._run(sql, self._session.name, *parameters)).changed
+        template = _REQUEST_UNLESS_LOCKED.replace("{among}", _AMONG_HEADS if only_heads else "")
+        of_each_scope = (self._session.name, *parameters)
+        sql = template.format(table=self._name, scope=scope)
+        return (await self._session.execute(sql, *of_each_scope * template.count("{scope}"))).changed
+
+    async def _postgres_heads(self, scope: str, *parameters: object) -> list[Row]:
+        sql = _OF_HEADS.format(columns=_COLUMNS, table=self._name, scope=scope)
+        return [_row_of(*values) for values in await self._session.query(sql, self._session.name, *parameters)]
 
     async def _select(self, rest: str, *parameters: object) -> list[Row]:
         return [_row_of(*values) for values in (await self._run(_SELECT + rest, *parameters)).rows]

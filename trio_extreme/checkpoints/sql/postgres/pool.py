@@ -261,6 +261,8 @@ class PoolShare:
         session = await self._take()
         is_usable = True
         try:
+            if session.is_apart_from(self._main):
+                await session.part_from(self._main)
             yield session
         except DatabaseUnavailable as error:
             # Some errors end only on a new connection.

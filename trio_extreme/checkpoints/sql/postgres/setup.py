@@ -46,17 +46,31 @@ _HANDLES_LOCKS = re.compile(
     re.IGNORECASE | re.VERBOSE,
 )
 
+_NAME = re.compile(r'"([^"]+)"|([\w$]+)')
+_PART = r'(?:"[^"]*")+|[\w$]+'
+# Each of these conflicts with an index build on its table, even if it has nothing to do.
+_LOCKS_TABLE = re.compile(
+    rf"""
+    (?: alter\s+table\s+(?:if\s+exists\s+)?
+    | create\s+(?:unique\s+|or\s+replace\s+)?(?:index|trigger)\b.*?\bon\s+ )
+    (?:only\s+)? (?:({_PART})\s*\.\s*)? ({_PART})
+    """,
+    re.IGNORECASE | re.DOTALL | re.VERBOSE,
+)
+
 
 class SetupBlocked(DatabaseUnavailable):
     """`setup` did not get a lock in time on a further connection."""
 
 
 class SetupGaveWay(CheckpointError):
-    """`setup` did not get a lock within the store's limit, and was rolled back. The store retries it."""
+    """`setup` did not get a lock within the store's limit, or did not ask for it. The store retries it."""
 
-    def __init__(self, setup: str) -> None:
+    def __init__(self, setup: str, build: str | None = None) -> None:
         super().__init__("setup has given up a lock request")
         self.setup = setup
+        #: Describes the index build because of which `setup` has not run.
+        self.build = build
 
 
 def can_give_way(setup: str) -> bool:
@@ -68,6 +82,30 @@ def can_give_way(setup: str) -> bool:
     if any("lock_timeout" in statement.lower() for statement in preamble):
         return False
     return _HANDLES_LOCKS.search(setup) is None or can_be_shortened(setup)
+
+
+def names_in(setup: str) -> set[str]:
+    """Return all words and quoted names, in lower case."""
+    return {quoted or plain for quoted, plain in _NAME.findall(setup.lower())}
+
+
+def tables_to_lock(setup: str) -> set[tuple[str, ...]]:
+    """Return the tables that `setup` plainly locks against an index build. Each has a schema only if that is written.
+
+    Conditional statements in DO blocks do not count, nor do names that depend on a search path that `setup` sets.
+    """
+    tables: set[tuple[str, ...]] = set()
+    has_own_path = False
+    for statement in _split(setup) or ():
+        if _OF_SESSION.match(statement) and "search_path" in statement.lower():
+            has_own_path = True
+        elif (found := _LOCKS_TABLE.match(statement)) and (found[1] or not has_own_path):
+            tables.add(tuple(_unquote(part) for part in found.groups() if part))
+    return tables
+
+
+def _unquote(name: str) -> str:
+    return name[1:-1].replace('""', '"') if name.startswith('"') else name.lower()
 
 
 def needed_again(setup: str) -> str:

@@ -6,14 +6,14 @@ which held locks on the tables have ended. It is half of `timeout` again while o
 Rule 2: each pause is twice as long as the request before it, so the table is usable for most of the time.
 Rule 3: sessions with the same `setup` retry one at a time, or each would block the table during the others' pauses.
 Rule 4: each attempt has a new connection, because a rollback does not undo statements such as PREPARE.
+Rule 5: an attempt that gives way to an index build requests no lock (`index_builds.py`), so only the pause doubles.
 """
 
 from __future__ import annotations
 
 import logging
-import re
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TypeAlias, TypeVar
@@ -21,7 +21,7 @@ from typing import TypeAlias, TypeVar
 import trio
 
 from trio_extreme.checkpoints.drivers.base import Connection
-from trio_extreme.checkpoints.sql.postgres.setup import FIRST_LOCK_LIMIT, SetupGaveWay
+from trio_extreme.checkpoints.sql.postgres.setup import FIRST_LOCK_LIMIT, SetupGaveWay, names_in
 from trio_extreme.net.reminders import Reminder
 
 logger = logging.getLogger("trio_extreme.listeners")
@@ -29,6 +29,7 @@ logger = logging.getLogger("trio_extreme.listeners")
 T = TypeVar("T")
 
 _PAUSE_PER_LIMIT = 2
+_LONGEST_PAUSE_FOR_BUILD = 5.0
 
 # After a request has timed out, PostgreSQL does not tell which table it was for. So any name in `setup` counts.
 _HOLDERS = """
@@ -38,7 +39,6 @@ _HOLDERS = """
         AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
         AND lower(relname) = ANY (string_to_array(%s, '"'))
 """
-_NAME = re.compile(r'"([^"]+)"|([\w$]+)')
 
 ChooseLimit: TypeAlias = Callable[[Connection], float]
 """Returns the limit for the lock requests of one attempt, in seconds. It blocks."""
@@ -56,10 +56,12 @@ class _Retries:
     highest: float = FIRST_LOCK_LIMIT
     #: The transactions that have to end before the limit may exceed half of `timeout`.
     holders: frozenset[str] = frozenset()
+    #: Whether the latest attempt of any of these sessions has succeeded.
+    has_succeeded: bool = False
 
     def choose_limit(self, setup: str, longest: float, connection: Connection) -> float:
         """Return the limit for the next attempt. It exceeds `longest` only if waiting would have succeeded before."""
-        names = '"'.join({quoted or plain for quoted, plain in _NAME.findall(setup.lower())})
+        names = '"'.join(names_in(setup))
         is_dump = dict(connection.fetch(_HOLDERS, names))
         have_ended = self.holders.isdisjoint(is_dump)
         may_exceed = bool(self.holders) and have_ended and not any(is_dump.values())
@@ -68,6 +70,10 @@ class _Retries:
         self.limit = 2 * self.highest if may_exceed else min(2 * self.highest, longest)
         self.highest = max(self.highest, self.limit)
         return self.limit
+
+    def repeat_limit(self, longest: float, _: Connection) -> float:
+        """Return the limit of the latest attempt, but at most `longest`."""
+        return min(self.limit, longest)
 
 
 def first_limit(_: Connection) -> float:
@@ -85,21 +91,59 @@ async def until_set_up(attempt: Callable[[ChooseLimit], Awaitable[T]], store: ob
         return await attempt(first_limit)
     except SetupGaveWay as error:
         setup = error.setup
-    has_warned = False
+        build = error.build
     with _sharing_retries(repr(store), setup) as retries:
         async with retries.lock:
+            pauses = _Pauses(store, longest, reminder)
             # A session that has waited for another one's success need not pause or begin with a short limit.
-            if retries.limit > FIRST_LOCK_LIMIT:
-                with suppress(SetupGaveWay):
-                    return await attempt(lambda _: min(retries.limit, longest))
+            is_following = retries.has_succeeded or retries.limit > FIRST_LOCK_LIMIT
+            retries.has_succeeded = False
             while True:
-                # A large `timeout` takes long to reach the longest limit, so the usual reminders apply before that too.
-                if reminder.take() or (retries.limit >= longest and not has_warned):
-                    has_warned = True
-                    _warn(store, reminder.waited, longest)
-                await trio.sleep(_PAUSE_PER_LIMIT * retries.limit)
-                with suppress(SetupGaveWay):
-                    return await attempt(partial(retries.choose_limit, setup, longest))
+                if is_following:
+                    choose_limit: ChooseLimit = partial(retries.repeat_limit, longest)
+                else:
+                    await (pauses.after_request(retries.limit) if build is None else pauses.beside_build(build))
+                    choose_limit = partial(retries.choose_limit, setup, longest)
+                try:
+                    result = await attempt(choose_limit)
+                except SetupGaveWay as error:
+                    build = error.build
+                    is_following = False
+                else:
+                    retries.has_succeeded = True
+                    return result
+
+
+class _Pauses:
+    """The pauses between the attempts of one session, and the warnings that say what it waits for."""
+
+    def __init__(self, store: object, longest: float, reminder: Reminder) -> None:
+        self._store = store
+        self._longest = longest
+        self._reminder = reminder
+        self._pause_for_build = FIRST_LOCK_LIMIT
+        self._has_warned_of_lock = False
+        self._has_warned_of_build = False
+
+    async def after_request(self, limit: float) -> None:
+        # A large `timeout` takes long to reach the longest limit, so the usual reminders apply before that too.
+        if self._reminder.take() or (limit >= self._longest and not self._has_warned_of_lock):
+            self._has_warned_of_lock = True
+            _warn(self._store, self._reminder.waited, self._longest)
+        await trio.sleep(_PAUSE_PER_LIMIT * limit)
+
+    async def beside_build(self, build: str) -> None:
+        longest = min(self._longest, _LONGEST_PAUSE_FOR_BUILD)
+        self._pause_for_build = min(2 * self._pause_for_build, longest)
+        if self._reminder.take() or (self._pause_for_build >= longest and not self._has_warned_of_build):
+            self._has_warned_of_build = True
+            logger.warning(
+                "the setup of %s has waited %.0f s for %s, which builds an index concurrently or does other "
+                "maintenance. The setup runs when that has ended. To start meanwhile, move CREATE INDEX, CREATE "
+                "TRIGGER and ALTER TABLE from setup to a schema migration",
+                *(self._store, self._reminder.waited, build),
+            )
+        await trio.sleep(self._pause_for_build)
 
 
 @contextmanager
