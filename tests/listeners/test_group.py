@@ -211,11 +211,20 @@ async def test_it_waits_for_a_server_that_is_away_and_says_so(node, conn, seen):
 @pytest.mark.server
 async def test_it_waits_while_the_group_is_full(conn, seen):
     await conn.update_persistent(unique("jobs"), "g", PersistentSettings(start_from=START, subscriber_max_count=1))
-    first, second = listen(conn, Seen(seconds=lambda _: 2)), listen(conn, seen)
+    has_begun = trio.Event()
+    may_return = trio.Event()
+
+    async def hold(_):
+        has_begun.set()
+        await may_return.wait()
+
+    first = listen(conn, hold)
+    second = listen(conn, seen)
     async with running(first), running(second):
         assert second.status.state is ListenerState.WAITING
-        await trio.sleep(1)
+        await has_begun.wait()
         first.stop()
+        may_return.set()
         assert sorted(await seen.wait_for(JOBS - 1)) == list(range(1, JOBS))
 
 
