@@ -87,7 +87,7 @@ def projections():
     return False
 
 
-@pytest.fixture(params=["4.1.1", pytest.param("26.1", marks=pytest.mark.long)])
+@pytest.fixture(params=["26.1", pytest.param("4.1.1", marks=pytest.mark.long)])
 def version(request):
-    """The version of the new server, which is used over gRPC if it offers that. That takes four times as long."""
+    """The version of the new server, which is used over gRPC if it offers that."""
     return request.param

@@ -70,7 +70,7 @@ async def copy(source, target, *, to_end=False):
         assert await shown(old) == await shown(new)
 
 
-@pytest.mark.parametrize("version", ["4.1.1", pytest.param("26.1", marks=pytest.mark.long)])
+@pytest.mark.parametrize("version", ["26.1", pytest.param("4.1.1", marks=pytest.mark.long)])
 @pytest.mark.parametrize(
     ("kills", "seed"), [(5, 0), *(pytest.param(50, seed, marks=pytest.mark.long) for seed in (1, 2, 3, 4))]
 )

@@ -3,7 +3,7 @@ import trio
 import trio.testing
 
 from tests.sessions.scenario import client_tasks
-from tests.sessions.steps import PROTOCOLS, cancelled_at
+from tests.sessions.steps import GRPC, TCP, cancelled_at
 from tests.support.helpers import assert_nothing_left
 from tests.support.listening import Seen
 from tests.support.postgres import dsn, pgbouncer, postgres  # noqa: F401 - one server for all tests of this folder
@@ -35,8 +35,9 @@ class RecordingStore(MemoryCheckpoints):
         self.times.append(trio.current_time())
 
 
-@pytest.fixture(params=PROTOCOLS)
+@pytest.fixture(params=[GRPC, pytest.param(TCP, marks=pytest.mark.long)])
 def version(request):
+    """Most users run gRPC, so only the long run tests everything over TCP too."""
     return request.param
 
 

@@ -32,7 +32,7 @@ now = trio.current_time
 WITHOUT_SYNC = "PRAGMA synchronous = OFF;"
 
 
-@pytest.fixture(params=["4.1.1", pytest.param("26.1", marks=pytest.mark.long)])
+@pytest.fixture(params=["26.1", pytest.param("4.1.1", marks=pytest.mark.long)])
 def version(request):
     return request.param
 
