@@ -100,11 +100,10 @@ class Service:
         return [each for name in names for each in self.shown_in(f"{name}_v1")]
 
     async def until(self, condition):
-        while_idle = partial(self.face.sleep, 0.02)
         deadline = time.monotonic() + 60
         while not condition():
             assert time.monotonic() < deadline, f"the condition never came true; warnings: {self.warnings}"
-            await while_idle()
+            await self.face.sleep(0.02)
 
     async def until_all(self, names, state):
         for name in names:
@@ -312,7 +311,8 @@ async def test_the_session_outlives_the_first_listener_and_another_block(service
 @each_store
 @pytest.mark.parametrize(
     ("lock", "most_errors"),
-    [(f"LOCK a_v1.{TABLE} IN SHARE MODE", 0), (f"DELETE FROM a_v1.{TABLE}", 2)],
+    # Each of the two locks on the row is found by a statement for all rows, and then by one for that row.
+    [(f"LOCK a_v1.{TABLE} IN SHARE MODE", 0), (f"DELETE FROM a_v1.{TABLE}", 4)],
     ids=["table", "row"],
 )
 @in_its_api
@@ -421,6 +421,18 @@ async def test_a_dropped_or_forbidden_table_stops_no_other_status(service, add_r
     assert service.shown("bcd") == []
 
 
+@each_store
+@in_its_api
+async def test_a_table_that_fails_the_statement_for_all_rows_delays_no_other(service):
+    service.query(f"CREATE TABLE {TABLE} (other TEXT)")
+    make = service.login()
+    async with service.running({"broken": make(), "b": make(version=ReadModelVersion("b", "1"))}):
+        await service.until_all("b", "live")
+        await service.until(lambda: service.warnings)
+    (warning,) = service.warnings
+    assert f"public.{TABLE}" in warning
+
+
 @one_store
 @in_its_api
 async def test_a_forbidden_table_is_not_tried_for_each_change(service, add_role, server_errors):
@@ -439,6 +451,9 @@ async def test_a_forbidden_table_is_not_tried_for_each_change(service, add_role,
 @each_store
 @in_its_api
 async def test_the_first_write_that_finds_the_session_read_only_ends_it(service, add_role):
+    def default_of_server():
+        return query(service.dsn.removesuffix("postgres") + "template1", "SHOW default_transaction_read_only")
+
     stores = service.versions("ab", add_role("service", is_service=True))
     try:
         async with service.running(stores):
@@ -448,9 +463,7 @@ async def test_the_first_write_that_finds_the_session_read_only_ends_it(service,
             service.query("ALTER DATABASE postgres SET default_transaction_read_only = off")
             service.query("ALTER SYSTEM SET default_transaction_read_only = on")
             service.query("SELECT pg_reload_conf()")
-            source = "SELECT reset_val FROM pg_settings WHERE name = 'default_transaction_read_only'"
-            other_database = service.dsn.removesuffix("postgres") + "template1"
-            await service.until(lambda: query(other_database, source) == [("on",)])
+            await service.until(lambda: default_of_server() == [("on",)])
             with pytest.MonkeyPatch.context() as patch:
                 # The other row is not due for an hour, so only the first failure can cause the new login.
                 patch.setattr(publishing, "INTERVAL", 0.2)
@@ -460,7 +473,7 @@ async def test_the_first_write_that_finds_the_session_read_only_ends_it(service,
     finally:
         service.query("ALTER SYSTEM RESET default_transaction_read_only")
         service.query("SELECT pg_reload_conf()")
-        await service.until(lambda: query(service.dsn.removesuffix("postgres") + "template1", source) == [("off",)])
+        await service.until(lambda: default_of_server() == [("off",)])
         service.query("ALTER DATABASE postgres RESET default_transaction_read_only")
     (warning,) = service.warnings
     assert "read-only" in warning
@@ -494,6 +507,21 @@ async def test_the_first_write_purges_the_rows_of_killed_replicas(service):
     assert service.query(f"SELECT id FROM a_v1.{TABLE} UNION ALL SELECT id FROM b_v1.{TABLE}") == [("recent",)] * 2
 
 
+@one_store
+@in_its_api
+async def test_the_own_row_is_not_purged_after_a_long_outage(service, monkeypatch):
+    async with service.running(service.versions("a")):
+        await service.until_all("a", "live")
+        service.query(f"UPDATE a_v1.{TABLE} SET updated = 0")
+        service.query(f"SELECT pg_terminate_backend(pid, 10000) {OTHERS}")
+        with monkeypatch.context() as patch:
+            patch.setattr(publishing, "INTERVAL", 0.2)
+            await service.pause("a")
+            await service.until(lambda: service.warnings)
+        await service.until(lambda: service.query(f"SELECT updated > 0 FROM a_v1.{TABLE}") != [(False,)])
+        assert len(service.shown("a")) == 1
+
+
 # --- a distant database
 
 
@@ -521,13 +549,12 @@ async def test_a_start_and_a_stop_need_a_few_statements_for_any_number_of_tables
     names = [f"model{number}" for number in range(8)]
     async with service.running(service.versions(names)):
         await service.until_all(names, "live")
+    service.attempts = 0
     with relaying(service.dsn, StatusRelay()) as relay:
         async with service.running(service.versions(names, relay.dsn)):
             await service.until_all(names, "live")
-            # Each attempt has a survey and a write. A state that changes needs a further attempt.
-            assert relay.requests <= 2 * 3
-            relay.requests = 0
-        assert relay.requests <= 2
+    # Each write has a survey, and so has the removal.
+    assert 0 < relay.requests <= 2 * (service.attempts + 1)
     assert service.shown(names) == []
 
 
@@ -542,10 +569,13 @@ async def test_a_stop_at_a_distance_of_120_ms_leaves_no_row(service, monkeypatch
         async with service.running(service.versions(names, relay.dsn)):
             await service.until_all(names, "live")
             relay.delay = 0.12
-            for name in names[:10]:
+            for name in names[:18]:
                 locker.execute(f"{'DROP TABLE' if is_new else 'LOCK'} {name}_v1.{TABLE}")
             if is_new:
                 locker.commit()
             await service.pause(names)
-            await service.face.sleep(1)
-    assert service.shown(names[0 if is_new else 10 :]) == []
+            if is_new:
+                await service.until(lambda: service.query(f"SELECT {OTHERS} AND query LIKE 'CREATE TABLE%'"))
+            else:
+                await service.until_attempts(1)
+    assert service.shown(names[0 if is_new else 18 :]) == []

@@ -108,7 +108,7 @@ def test_versions_and_a_mailer_run_within_the_connections_of_the_formula(shop, a
 
     (formula,) = [line for line in read_page("postgres").splitlines() if line.endswith("pool sizes)")]
     formula = edited(formula, ("\N{MULTIPLICATION SIGN}", "*"), ("pool sizes", "pools"))
-    limit = eval(formula, {"replicas": 1, "listeners": 4, "stores": 3, "pools": 1})  # noqa: S307 - our own guide
+    limit = eval(formula, {"replicas": 1, "listeners": 4, "pools": 1})  # noqa: S307 - our own guide
     dsn = add_role("service", is_service=True)
     shop.query(f"ALTER ROLE service CONNECTION LIMIT {limit}")
     shared = shop.store(dsn=dsn, pool_size=1)

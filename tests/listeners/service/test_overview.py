@@ -318,6 +318,22 @@ async def test_the_end_of_the_block_waits_two_seconds_for_the_removal_of_the_sta
     assert trio.current_time() - began == pytest.approx(2, abs=0.1)
 
 
+async def test_a_slow_write_at_the_end_leaves_the_removal_its_own_time(conn, store, monkeypatch):
+    def slowly(original):
+        async def call(*arguments):
+            await trio.sleep(1.5)
+            await original(*arguments)
+
+        return call
+
+    monkeypatch.setattr(StatusTable, "write", slowly(StatusTable.write))
+    monkeypatch.setattr(StatusTable, "remove", slowly(StatusTable.remove))
+    async with run_listeners(listen(conn, Seen(), checkpoints=store)):
+        await trio.sleep(0.1)
+    async with open_session(store, OBSERVER) as session:
+        assert await session.query("SELECT id FROM trio_extreme_replicas") == []
+
+
 async def test_a_failure_to_remove_the_status_at_the_end_is_not_logged(conn, store, monkeypatch, caplog):
     monkeypatch.setattr(StatusTable, "remove", AsyncMock(side_effect=KeyError))
     async with run_listeners(listen(conn, Seen(), checkpoints=store)):
