@@ -20,6 +20,7 @@ from tests.support.postgres_relay import Relay, _chunks, relaying
 from tests.support.versions import add_role
 from trio_extreme import STOP, NewEvent, PostgresCheckpoints, ReadModelVersion
 from trio_extreme.checkpoints.django import DjangoCheckpoints
+from trio_extreme.checkpoints.sql.postgres import status_session
 from trio_extreme.checkpoints.sql.postgres.locks import lock_key
 from trio_extreme.checkpoints.sql.postgres.status_session import SharedStatusWriter
 from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints
@@ -556,6 +557,29 @@ async def test_a_start_and_a_stop_need_a_few_statements_for_any_number_of_tables
     # Each write has a survey, and so has the removal.
     assert 0 < relay.requests <= 2 * (service.attempts + 1)
     assert service.shown(names) == []
+
+
+@one_store
+@in_its_api
+async def test_slow_creation_gives_up_the_lock_of_setup_in_between(service, monkeypatch):
+    monkeypatch.setattr(status_session, "_CREATION_TIME", 0)
+    async with service.running(service.versions("abc")):
+        await service.until_all("abc", "live")
+    assert len(service.query(f"SELECT DISTINCT CAST(xmin AS text) FROM pg_class WHERE relname = '{TABLE}'")) == 3
+
+
+@one_store
+@in_its_api
+async def test_a_stop_does_not_wait_for_the_creation_of_all_tables(service, monkeypatch):
+    monkeypatch.setattr(status_session, "_CREATION_TIME", NEVER)
+    service.query(f"""
+        CREATE FUNCTION slowly() RETURNS event_trigger LANGUAGE plpgsql
+            AS 'BEGIN PERFORM pg_sleep(1) WHERE strpos(current_query(), ''{TABLE}'') > 0; END';
+        CREATE EVENT TRIGGER slowly ON ddl_command_start EXECUTE FUNCTION slowly()
+    """)
+    async with service.running(service.versions("abcdefghij")):
+        await service.until(lambda: service.query(f"SELECT {OTHERS} AND wait_event = 'PgSleep'"))
+    assert 0 < len(service.query(f"SELECT FROM pg_class WHERE relname = '{TABLE}'")) < 10
 
 
 @pytest.mark.long
