@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
+from tests.admin.administering import http2_only
 from tests.support.draining import drain_numbers
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.other_servers import switched_on
@@ -18,6 +19,7 @@ from trio_extreme import (
     Credentials,
     OutcomeUnknown,
     PersistentSettings,
+    ReadOnly,
     Settings,
     open_admin,
     open_connection,
@@ -40,9 +42,10 @@ OLD_SERVERS = [
 async def connected(version, protocol, user="shop"):
     async with open_node(port=None, version=version, users=USERS) as node:
         settings = node.settings.replace(username=user)
-        if protocol == "grpc":
+        if protocol != "tcp":
             settings = settings.replace(grpc=True, port=node.http_port)
-        async with open_connection(settings, connect=node.connect) as conn:
+        connect = http2_only(node.connect) if protocol == "only grpc" else node.connect
+        async with open_connection(settings, connect=connect) as conn:
             yield node, conn
             assert_nothing_left(conn)
 
@@ -131,7 +134,7 @@ async def test_a_plain_user_ensures_a_group_while_the_server_restarts(version, p
             await conn.ensure_persistent("orders", "missing")
 
 
-@pytest.mark.parametrize(("version", "protocol"), SERVERS)
+@pytest.mark.parametrize(("version", "protocol"), [("26.1", "only grpc"), ("23.10", "tcp")])
 async def test_a_plain_user_waits_until_the_server_has_loaded_its_groups(version, protocol):
     with switched_on(version, restarts_for=3):
         async with connected(version, protocol) as (node, conn):
@@ -215,3 +218,11 @@ async def test_an_update_does_not_wait_long_for_the_old_settings():
         node.faults.drop_reply(Command.READ_EVENT, count=100)
         with trio.fail_after(2.5):
             await conn.update_persistent("orders", "g", PersistentSettings(max_retry_count=1))
+
+
+async def test_a_read_only_connection_does_not_wait_for_the_old_settings():
+    async with open_node(port=None, version="23.10") as node:
+        node.faults.drop_reply(Command.READ_EVENT, count=100)
+        async with open_connection(node.settings.replace(read_only=True), connect=node.connect) as conn:
+            with trio.fail_after(1), pytest.raises(ReadOnly):
+                await conn.update_persistent("orders", "g", PersistentSettings())

@@ -138,9 +138,8 @@ async def test_parking_and_the_appends_of_a_handler_wait(open_scene, meanwhile):
         await tasks.start(scene.rotate, meanwhile, 2)
         await scene.writer.append("s", new_events(2))
         assert await seen.wait_for(3) == [0, 1, 3]
-        written = [event.stream async for event in scene.writer.read_all(filter=te.Filter.exclude_system())]
-        assert len(set(written)) == 3
-        assert len(written) == 6
+        written = [event.stream async for event in scene.writer.read_all() if not event.stream.startswith("$")]
+        assert sorted(written) == ["parked", "replies", "s", "s", "s", "s"]
 
 
 @pytest.mark.parametrize(
