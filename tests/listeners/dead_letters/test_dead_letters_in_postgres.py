@@ -1,7 +1,7 @@
 """`DeadLetter` on a real PostgreSQL: with partitions, replicas, roles and restores, and with each driver."""
 
 import threading
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 
 import psycopg
@@ -28,10 +28,12 @@ from trio_extreme import (
     Skip,
     blocking,
 )
+from trio_extreme.checkpoints import CheckpointMoved
 from trio_extreme.checkpoints.sql.dead_letters import CREATE, DeadLetterTable
 from trio_extreme.checkpoints.sql.store import open_session
 from trio_extreme.embedded import open_node
 from trio_extreme.listeners.dead_letters import entries, monitor, queues, schedule
+from trio_extreme.listeners.runs.transactions import TransactionalProgress
 
 __all__ = ["settings"]
 
@@ -44,7 +46,7 @@ MANY = range(24)
 
 @pytest.fixture
 def version():
-    return TCP
+    return GRPC
 
 
 @pytest.fixture
@@ -119,6 +121,38 @@ async def test_partitions_share_a_feed_although_each_loads_its_dead_letters(bank
     async with running(listener := bank.listener(partitions=4, key=lambda event: keys.append(event.number) or 0)):
         await trio.sleep(1)
         assert (bank.booked(), listener.status.dead_letters, keys) == (bank.written, 0, [0, 1, 2])
+
+
+async def test_events_of_other_partitions_do_not_move_the_checkpoint_under_a_retry(bank, monkeypatch):
+    @asynccontextmanager
+    async def begin_late(self, text, *, is_patch):
+        """Let foreign events pass after a retry has read its checkpoint, and before it locks the row."""
+        transaction = begin(self, text, is_patch=is_patch)
+        if not bank.bad and text == self._stored_text:
+            await bank.write("b", rounds=1)
+            await trio.sleep(1)
+        try:
+            async with transaction as db:
+                yield db
+        except CheckpointMoved as error:
+            conflicts.append(error)
+            raise
+
+    begin = TransactionalProgress._transaction
+    conflicts = []
+    monkeypatch.setattr(TransactionalProgress, "_transaction", begin_late)
+    monkeypatch.setattr("trio_extreme.listeners.partitions.replica._INTERVAL", 0.05)
+    monkeypatch.setattr("trio_extreme.listeners.partitions.worker._IDLE_TIME", 0)
+    bank.bad = {(A, 0)}
+    await bank.write("a", rounds=1)
+    async with running(listener := bank.listener(partitions=2, key=lambda event: int(event.stream == A))):
+        await until(lambda: bank.failures)
+        await bank.catch_up(listener)
+        bank.bad.clear()
+        await listener.retry_dead_letters()
+        await until(lambda: conflicts or A in bank.booked())
+        assert not conflicts
+        await bank.until_whole(listener)
 
 
 async def test_entries_survive_changes_of_the_number_of_partitions(bank, dsn):
