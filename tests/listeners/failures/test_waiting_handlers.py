@@ -221,7 +221,10 @@ async def test_a_stop_loses_no_event_of_a_partition(shop, options, caplog):
 @pytest.mark.postgres
 async def test_without_a_stop_a_partition_applies_its_policy(dsn, seen):
     seen.errors[0] = [LEFT]
-    async with open_node(port=None) as node, open_connection(node.settings, connect=node.connect) as conn:
+    async with (
+        open_node(port=None, version="26.1") as node,
+        open_connection(node.settings, connect=node.connect) as conn,
+    ):
         await conn.append("people", new_events(2))
         listener = listen(conn, seen, checkpoints=PostgresCheckpoints(dsn), partitions=2, on_error=Skip())
         async with running(listener):

@@ -35,7 +35,7 @@ EVENT = {"stream": "people", "number": 0}
 
 @pytest.fixture
 def version():
-    return "4.1.1"
+    return "26.1"
 
 
 @pytest.fixture

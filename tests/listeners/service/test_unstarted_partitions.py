@@ -13,7 +13,7 @@ pytestmark = pytest.mark.postgres
 
 @pytest.fixture
 async def node():
-    async with open_node(port=None) as opened:
+    async with open_node(port=None, version="26.1") as opened:
         yield opened
 
 
