@@ -1,9 +1,11 @@
 """Commands take their login from the same variables as `Settings.from_env`."""
 
+from contextlib import asynccontextmanager
+
 import pytest
 
 from tests.cli.shell import run
-from trio_extreme import Acl, NewEvent, StreamMetadata
+from trio_extreme import Acl, NewEvent, StreamMetadata, open_connection
 from trio_extreme.embedded import User
 
 
@@ -70,4 +72,21 @@ def test_an_unusable_file_and_both_variables_are_wrong_usage(url, file, monkeypa
 
 
 def test_the_target_of_a_copy_does_not_get_the_file_of_the_source(url, file):
-    run("copy --check", url, url).assert_fails(2, "set TRIO_EXTREME_TARGET_PASSWORD")
+    run("copy --check", url, url.replace("://", "://shop@")).assert_fails(2, "set TRIO_EXTREME_TARGET_PASSWORD")
+
+
+@pytest.mark.parametrize(("variables", "login"), [({}, ""), ({"TRIO_EXTREME_TARGET_PASSWORD": "sesame"}, "shop")])
+def test_the_target_of_a_copy_gets_the_user_only_with_a_password(url, file, monkeypatch, variables, login):
+    @asynccontextmanager
+    async def note_login(settings, **options):
+        logins[settings.connection_name] = settings.username
+        async with open_connection(settings, **options) as conn:
+            yield conn
+
+    logins = {}
+    monkeypatch.setattr("trio_extreme.cli.shared.target.open_connection", note_login)
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    option = "connectionName" if url.startswith("esdb") else "connection_name"
+    run("copy --check", f"{url}&{option}=source", f"{url}&{option}=target")
+    assert logins == {"source": "shop", "target": login}

@@ -88,7 +88,8 @@ def _pass_admin(command: _AsyncCommand) -> _AsyncCommand:
 def find_target(settings: Settings, stream: str = "", variable: str = PASSWORD) -> Target:
     """Return a server of the current command. The environment or a prompt supplies what its URL lacks of a login."""
     try:
-        if not settings.username:
+        # The second server of a command stays anonymous, unless it has a password of its own.
+        if not settings.username and (variable == PASSWORD or variable in os.environ):
             settings = settings.replace(username=os.environ.get("TRIO_EXTREME_USERNAME", ""))
         if settings.username and not settings.password:
             # The second server of a command has a variable of its own, and must not get the password of the first.
