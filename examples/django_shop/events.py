@@ -4,4 +4,4 @@ from django.conf import settings
 
 from trio_extreme import blocking
 
-conn = blocking.open_connection(settings.EVENT_STORE_URL)
+conn = blocking.open_connection(settings.EVENT_STORE)

@@ -1,8 +1,8 @@
 """The least that Django needs."""
 
-import os
+from trio_extreme import Settings
 
-EVENT_STORE_URL = os.environ["TRIO_EXTREME_URL"]
+EVENT_STORE = Settings.from_env()
 
 ALLOWED_HOSTS = ["localhost", "127.0.0.1"]
 INSTALLED_APPS = ["examples.django_shop"]

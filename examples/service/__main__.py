@@ -1,6 +1,7 @@
 """Starts the service, and stops it on SIGTERM or Ctrl-C.
 
 TRIO_EXTREME_URL names a server; without it, an embedded node keeps the events in events.db.
+That node emulates an old server, which cannot filter events and so causes a harmless warning.
 DATABASE_URL names a PostgreSQL database; without it, SQLite keeps the read model in balances.db.
 BIND is the address to listen on.
 """
@@ -33,8 +34,9 @@ async def main() -> None:
     config = Config.from_mapping(bind=os.environ.get("BIND", "127.0.0.1:8000"), graceful_timeout=8)
     config.errorlog = logging.getLogger("hypercorn")
     async with AsyncExitStack() as stack:
-        server: Settings | str | None = os.environ.get("TRIO_EXTREME_URL")
-        if not server:
+        if os.environ.get("TRIO_EXTREME_URL"):
+            server = Settings.from_env()
+        else:
             server = (await stack.enter_async_context(open_node(path="events.db"))).settings
         conn = await stack.enter_async_context(open_connection(server))
         balances = Balances(conn, os.environ.get("DATABASE_URL") or "balances.db")

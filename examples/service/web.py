@@ -46,8 +46,7 @@ def make_app(conn: Connection, balances: Balances, running: RunningListeners) ->
                 written = await accounts.decide(PREFIX + account, lambda balance: book(change, balance), id=id)
         except Overdrawn as error:
             raise HTTPException(409, str(error)) from None
-        with trio.move_on_after(READ_MODEL_TIME):
-            await balances.listener.reached(written)
+        await balances.listener.has_reached(written, within=READ_MODEL_TIME)
         return {"id": id}
 
     @app.post("/accounts/{account}/deposits")

@@ -1,18 +1,24 @@
 """Fixtures and helpers that save, load and drop the releases of the service in versioned.py."""
 
 import asyncio
+import re
 import sys
+from functools import partial
+from importlib import import_module
 from itertools import count
-from types import ModuleType
+from pathlib import Path
+from tempfile import mkdtemp
 
 import pytest
 
 from tests.cli import shell
-from tests.documents.versioned import NUMBER, PSYCOPG, Release, edited
+from tests.documents.versioned import NUMBER, PSYCOPG, Release
 from tests.examples.processes import TIMEOUT
+from tests.examples.shop import edited_files, save
 
-UPPER_CASE = ('["item"]', '["item"].upper()')
-NO_LOGGING = ("logging.basicConfig(level=logging.INFO)", "")
+ITEM = re.compile(r'\["item"\]|body\.item')
+UPPER_CASE = (ITEM, r"\g<0>.upper()")
+NO_LOGGING = (re.compile(r"^logging\..*", re.MULTILINE), "")
 
 
 @pytest.fixture(autouse=True)
@@ -34,14 +40,18 @@ def drop(dsn, *schemas):
 
 
 def load(number, *changes, files=PSYCOPG):
-    """Return the module `web` of a release."""
-    sources = edited("\0".join(files.values()), (NUMBER, number), NO_LOGGING, *changes).split("\0")
+    """Return the module `web` of a release, with the release step as its function `build`."""
+    folder = Path(mkdtemp(dir=Path.cwd()))
+    save(folder, edited_files(files, (NUMBER, number), NO_LOGGING, *changes))
     with pytest.MonkeyPatch.context() as patch:
-        for name, source in zip(files, sources, strict=True):
-            module = ModuleType(name.removesuffix(".py"))
-            patch.setitem(sys.modules, module.__name__, module)
-            exec(source, vars(module))  # noqa: S102 - our own guide
-    return module
+        patch.syspath_prepend(folder)
+        try:
+            web = import_module("shop.web")
+            web.build = partial(import_module("shop.release").build, web.listener)
+        finally:
+            for name in [name for name in sys.modules if name.partition(".")[0] == "shop"]:
+                del sys.modules[name]
+    return web
 
 
 def run(coroutine):

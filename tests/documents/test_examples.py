@@ -37,7 +37,6 @@ BLOCK = re.compile(r"^```(python|text|toml)\n(.*?)^```$", re.DOTALL | re.MULTILI
 TEMPLATE = BLOCK.search((ROOT / "docs/index.md").read_text("utf-8"))[2]
 PLACEHOLDER = "await conn.ping()  # the example goes here"
 MINUTE = 60
-NEED_SERVICES = ("web-services", "versioned-deploys")
 
 
 def examples_of(page):
@@ -50,10 +49,6 @@ def examples_of(page):
             kind = "pytest_asyncio"
         elif kind == "python" and "def test_" in source:
             kind = "test"
-        elif kind == "python" and "def pytest_configure" in source:
-            kind = "conftest"
-        elif kind == "python" and "FastAPI(" in source:
-            kind = "web"
         elif kind == "python" and "DATABASE_URL" in source:
             kind = "postgres"
         elif kind == "python" and re.search(r"\b(aio|blocking)\.open_", source):
@@ -146,8 +141,6 @@ def shown_tests(page):
 
 def standalone_tests(page):
     """test_web_services.py and test_versions.py run the others, which need PostgreSQL, an ORM or pytest-asyncio."""
-    if page.stem in NEED_SERVICES:
-        return []
     return re.findall(r"def (test_\w+)", "".join(source for kind, source, _ in examples_of(page) if kind == "test"))
 
 
@@ -171,8 +164,8 @@ def test_the_tests_of_a_page_pass(page, folder, capsys):
 
 
 def test_no_test_that_needs_a_service_is_forgotten():
-    """Run a new one twice on the same database, in test_web_services.py or test_versions.py, and then count it here."""
-    tested = {"web-services": 2, "versioned-deploys": 2, "testing": 4}
+    """Run a new one in test_web_services.py or test_versions.py, and then count it here."""
+    tested = {"testing": 7}
     left = {page.stem: len(shown_tests(page)) - len(standalone_tests(page)) for page in PAGES}
     assert {stem: count for stem, count in left.items() if count} == tested
 
@@ -197,8 +190,7 @@ def with_postgres(page):
 
 
 def test_each_program_with_postgres_has_a_test_below():
-    # test_versions.py runs that of versioned-deploys.md.
-    tested = {"read-models": 2, "versioned-deploys": 1}
+    tested = {"read-models": 2}
     assert {page.stem: len(with_postgres(page)) for page in PAGES if with_postgres(page)} == tested
 
 

@@ -18,6 +18,8 @@ WITH_EXAMPLES = [page for page in PAGES if page.stem != "api"]
 BLOCK = re.compile(r"^ *```(python|py)\n(.*?)^ *```$", re.DOTALL | re.MULTILINE)
 GIVEN = {"conn", "node", *vars(builtins)}
 """docs/index.md introduces the first two."""
+EXTENDED = {"versioned-deploys": "examples/shop/reports.py"}
+"""By page, the file that its blocks change."""
 
 
 def names_of(source):
@@ -40,8 +42,9 @@ def is_excerpt(source):
     return any(" ".join(source.split()) in " ".join(file.read_text("utf-8").split()) for file in files)
 
 
-def missing_names(text):
-    missing, earlier = set(), set()
+def missing_names(text, extended=""):
+    missing = set()
+    earlier, _ = names_of(f"pass\n{extended}")
     for kind, source in BLOCK.findall(text):
         if kind == "python" or not is_excerpt(source):
             defined, needed = names_of(source)
@@ -52,7 +55,8 @@ def missing_names(text):
 
 @pytest.mark.parametrize("page", WITH_EXAMPLES, ids=lambda page: page.stem)
 def test_the_examples_of_a_page_have_all_their_imports(page):
-    assert missing_names(page.read_text("utf-8")) == set()
+    extended = (ROOT / EXTENDED[page.stem]).read_text("utf-8") if page.stem in EXTENDED else ""
+    assert missing_names(page.read_text("utf-8"), extended) == set()
 
 
 @pytest.mark.parametrize(("kind", "missing"), [("python", {"Event", "STOP", "trio"}), ("py", {"Event", "STOP"})])

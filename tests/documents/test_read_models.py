@@ -89,16 +89,7 @@ async def test_the_tutorials_check_passes_its_report_and_rejects_a_total_in_memo
 
 @pytest.mark.postgres
 async def test_the_sales_in_postgres(sales):
-    """The web service on Trio imports this factory."""
     await check_listener(sales.make_listener, ORDERS, **SALES)
-
-
-@pytest.mark.postgres
-@pytest.mark.usefixtures("sales")
-def test_the_web_service_on_asyncio(load, monkeypatch, event_store_server):
-    monkeypatch.setenv("TRIO_EXTREME_URL", event_store_server.connection_string)
-    web = load(block_with("@aio.lifespan", "web-services"))
-    asyncio.run(aio.check_listener(web.make_listener, ORDERS, **SALES))
 
 
 @pytest.mark.postgres

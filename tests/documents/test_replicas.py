@@ -1,4 +1,4 @@
-"""The listeners of docs/operations/replicas.md and partitions.md, on a server that other programs use too."""
+"""The listener of docs/operations/partitions.md, on a server that other programs use too."""
 
 import sys
 from types import ModuleType
@@ -26,9 +26,8 @@ def sales(dsn, monkeypatch):
     return module
 
 
-@pytest.mark.parametrize("page", ["replicas", "partitions"])
-async def test_the_strict_handlers_get_no_events_of_other_programs(page, sales):
-    (block,) = blocks_of(page, "py")
+async def test_the_strict_handlers_get_no_events_of_other_programs(sales):
+    (block,) = blocks_of("partitions", "py")
     async with (
         open_node(port=None, version="26.1") as node,
         open_connection(node.settings, connect=node.connect) as conn,

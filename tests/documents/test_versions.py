@@ -16,8 +16,7 @@ from tests.bridge.using import wait_until
 from tests.checkpoints.models import SqliteModel
 from tests.cli import shell
 from tests.documents.pages import find_page
-from tests.documents.releasing import UPPER_CASE, _environment, drop, load, release, run
-from tests.documents.test_examples import examples_of
+from tests.documents.releasing import ITEM, UPPER_CASE, _environment, drop, load, release, run
 from tests.documents.versioned import (
     DJANGO,
     NUMBER,
@@ -27,7 +26,9 @@ from tests.documents.versioned import (
     block_with,
     edited,
     run_command,
+    with_sqlalchemy,
 )
+from tests.examples.shop import FILES, edited_files
 from tests.support.postgres import dsn, find_programs, pgbouncer, postgres, query
 from tests.support.versions import ITEMS, add_role, shop
 from trio_extreme import NewEvent, blocking
@@ -37,12 +38,13 @@ __all__ = ["_environment", "add_role", "dsn", "pgbouncer", "postgres", "release"
 
 pytestmark = pytest.mark.postgres
 
-TYPO = ('["item"]', '["iten"]')
+TYPO = (ITEM, r"\g<0>.iten")
 HANGING = ("    db.defer(", "    await __import__('asyncio').Event().wait()\n    db.defer(")
 NO_GRACE = ("start_timeout=30", "start_timeout=30, grace=0")
-ASYNCPG = ("postgresql+psycopg", "postgresql+asyncpg")
-
-(CONFTEST,) = [source for kind, source, _ in examples_of(find_page("web-services")) if kind == "conftest"]
+ASYNCPG = [
+    ("postgresql+psycopg", "postgresql+asyncpg"),
+    ("psycopg.AsyncConnection.connect", "__import__('asyncpg').connect"),
+]
 
 
 # --- in processes of their own
@@ -59,7 +61,7 @@ def has_mailer_started(shop):
         pytest.param(PSYCOPG, [], False, id="psycopg"),
         pytest.param(DJANGO, [], False, id="django"),
         pytest.param(SQLALCHEMY, [], True, id="sqlalchemy-pgbouncer", marks=pytest.mark.long),
-        pytest.param(SQLALCHEMY, [ASYNCPG], False, id="asyncpg", marks=pytest.mark.long),
+        pytest.param(SQLALCHEMY, ASYNCPG, False, id="asyncpg", marks=pytest.mark.long),
         pytest.param(DJANGO, [], True, id="django-pgbouncer", marks=pytest.mark.long),
     ],
 )
@@ -113,20 +115,24 @@ def test_dead_letters_fail_the_release_step(release, shop, files):
     assert (code, log.strip().endswith("reports_v2 has dead letters")) == (1, True)
 
 
-@pytest.mark.parametrize(
-    ("files", "test"),
-    [(PSYCOPG, block_with("def test_", "python")), (SQLALCHEMY, block_with("Session() as db", page="testing"))],
-    ids=["psycopg", "sqlalchemy"],
-)
-def test_the_tests_pass_twice_and_notice_an_edit(release, shop, files, test):
-    service = release(files, NUMBER)
-    service.save({"conftest.py": CONFTEST, "test_reports.py": test})
-    for _ in range(2):
-        code, log = service.run("pytest", "-p", "no:cacheprovider")
-        assert code == 0, log
+def test_a_dead_letter_in_production_blocks_no_release_of_django(release, shop):
+    service = release(DJANGO, "1").build()
+    with service.running("django", "listen"):
+        wait_until(lambda: has_mailer_started(shop))
+        shop.conn.append("orders-ben", NewEvent.json("OrderPlaced", {}))
+        wait_until(lambda: shop.query("SELECT FROM reports_v1.trio_extreme_dead_letters"))
+        service.build()
+
+
+def test_the_unit_test_for_sqlalchemy_passes_and_notices_an_edit(release, shop, monkeypatch):
+    monkeypatch.setenv("TEST_DATABASE_URL", shop.dsn)
+    service = release(with_sqlalchemy(FILES), NUMBER)
+    service.save({"shop/test_shop.py": block_with("Session() as db", page="testing")})
+    code, log = service.run("pytest", "-p", "no:cacheprovider", "shop")
+    assert code == 0, log
     service.edit(UPPER_CASE)
-    code, log = service.run("pytest", "-p", "no:cacheprovider")
-    assert (code, f"{test.count('def test_')} failed" in log) == (1, True)
+    code, log = service.run("pytest", "-p", "no:cacheprovider", "shop")
+    assert (code, "1 failed" in log) == (1, True)
     assert (shop.schemas(), shop.objects_in_public()) == ([], [])
 
 
@@ -210,11 +216,12 @@ async def replica(number, *changes, **options):
 
 
 def test_a_new_column_is_filled_while_the_old_version_serves(shop):
-    column = [("many INTEGER", "many INTEGER, buyer TEXT"), ("%s, 1", "%s, 1, %s"), ('"]])', '"], event.stream])')]
+    column = [("many INTEGER", "many INTEGER, buyer TEXT"), ("%s, 1", "%s, 1, %s"), ("item])", "item, event.stream])")]
+    column.append(("SELECT item, many", "SELECT item, buyer"))
 
     async def main():
         async with replica("1") as old, replica("2", *column) as new:
-            assert (old.sales(), new.sales()) == ([("tea", 1)], [("tea", 1, "orders-0")])
+            assert (old.sales(), new.sales()) == ({"tea": 1}, {"tea": "orders-0"})
 
     shop.order(1)
     run(main())
@@ -225,8 +232,9 @@ def test_a_dead_letter_fails_the_release_step_but_locks_no_replica_out(shop):
         assert len(await load("1").build()) == 1
         async with replica("1") as restarted:
             assert dict(restarted.sales()) == shop.fold()
-            await restarted.listener.discard_dead_letters(await restarted.listener.dead_letters())
             assert await load("1").build() == []
+            await restarted.listener.discard_dead_letters(await restarted.listener.dead_letters())
+        assert await load("1").build() == []
         assert len(await load("2").build()) == 1
 
     shop.conn.append("orders-ben", NewEvent.json("OrderPlaced", {"item": None}))
@@ -243,11 +251,11 @@ def test_a_release_step_with_a_full_queue_fails(shop, monkeypatch):
 
 def test_a_replica_with_a_limited_wait_serves_stale_answers(shop):
     define = ("@aio.lifespan", edited(block_with("wait_for"), ("60", "0.1")) + "@aio.lifespan")
-    call = ("listener.catch_up()\n        yield", "try_to_catch_up(listener)\n        yield")
+    call = ("await listener.catch_up()  #", "await try_to_catch_up(listener)  #")
 
     async def main():
         async with replica("1", HANGING, NO_GRACE, define, call) as stalled:
-            assert (stalled.app.state.running.is_ready, stalled.sales()) == (True, [("tea", 1)])
+            assert (stalled.app.state.running.is_ready, stalled.sales()) == (True, {"tea": 1})
 
     shop.order(1)
     run(load("1").build())
@@ -277,25 +285,22 @@ def test_the_service_runs_behind_pgbouncer(shop, pgbouncer, monkeypatch):
 
 
 def test_a_change_to_one_model_does_not_rebuild_another(shop):
-    stock = edited(
-        PSYCOPG["reports.py"],
-        ('"reports"', '"stock"'),
-        (NUMBER, "7"),
-        ('conn = aio.open_connection(os.environ["TRIO_EXTREME_URL"])', "from reports import conn"),
-    )
-    web = edited(
-        PSYCOPG["web.py"],
-        ("import reports\n", "import reports\nimport stock\n"),
-        ("run_listeners(listener,", "run_listeners(listener, stock.listener,"),
-        ("await listener.catch_up()", "await listener.catch_up(); await stock.listener.catch_up()"),
-        ("await listener.dead_letters()", "await listener.dead_letters() + await stock.listener.dead_letters()"),
+    async def build(web):
+        """Return the number of events that each model has handled."""
+        counts = []
+        for listener in (web.listener, web.stock_listener):
+            assert await web.build.func(listener) == []
+            counts.append(listener.status.handled)
+        return tuple(counts)
+
+    stock = edited(PSYCOPG["shop/reports.py"], ('"reports"', '"stock"'), (NUMBER, "7"))
+    files = edited_files(
+        PSYCOPG | {"shop/stock.py": stock},
+        ("import partners, reports", "import partners, reports, stock"),
+        ("\nmailer = ", "\nstock_listener = stock.make_listener(conn)\nmailer = "),
     )
     shop.order(3)
-    handled = []
-    for number in "12":
-        module = load(number, files={"reports.py": PSYCOPG["reports.py"], "stock.py": stock, "web.py": web})
-        assert run(module.build()) == []
-        handled.append((module.listener.status.handled, module.stock.listener.status.handled))
+    handled = [run(build(load(number, files=files))) for number in "12"]
     assert handled == [(3, 3), (3, 0)]
     assert [dict(shop.query(f"TABLE {schema}.sales")) for schema in shop.schemas()] == [shop.fold()] * 3
 
@@ -357,7 +362,7 @@ def test_an_extension_in_its_own_schema_outlasts_a_version(shop, changes):
     for number in "12":
         run(load(number, *changes).build())
     assert drop(shop.dsn, "reports_v1").code == 0
-    assert load("2", *changes).sales() == [("tea", 2)]
+    assert load("2", *changes).sales() == {"tea": 2}
 
 
 def test_default_privileges_let_another_role_monitor_a_later_version(shop, add_role, monkeypatch):
@@ -376,7 +381,7 @@ def test_default_privileges_let_another_role_monitor_a_later_version(shop, add_r
 
 def test_a_service_without_versions_adopts_them(shop, caplog):
     named = ('name="reports"', 'name="sales"')
-    unversioned = ["0", named, (" version=VERSION,", ""), ("FROM {VERSION.schema}.", "FROM ")]
+    unversioned = ["0", named, (" version=VERSION,", ""), ("FROM {reports.VERSION.schema}.", "FROM ")]
 
     async def main():
         async with replica(*unversioned) as old, replica(*unversioned):

@@ -1,197 +1,280 @@
-"""The web services of the manual, with `sales.py` of docs/guides/read-models.md, in real servers with PostgreSQL."""
+"""The service of docs/guides/web-services.md, saved from its page and deployed by its steps, as its own user."""
 
 import re
 import signal
 from contextlib import ExitStack
 from urllib.parse import urlsplit
+from uuid import UUID
 
+import psycopg
 import pytest
 
-from tests.documents.pages import PAGES, ROOT, find_page
-from tests.documents.test_examples import examples_of, with_postgres
-from tests.examples.processes import TIMEOUT, running, serving, url_of
+from tests.documents.pages import ROOT, find_page, read_page
+from tests.documents.test_examples import examples_of
+from tests.examples.processes import TIMEOUT, running, serving
+from tests.examples.shop import FILES, edited_files, save, serving_partners
 from tests.support.postgres import dsn, postgres, query, silent_host
 from tests.support.systems import refusing_port
-from trio_extreme import NewEvent, blocking
+from trio_extreme import ALL, AccessDenied, Acl, Filter, NewEvent, blocking
 
 __all__ = ["dsn", "postgres", "silent_host"]
 
-PAGE = find_page("web-services")
-# In the order of the programs on the page.
-COMMANDS = {"asyncio": ["uvicorn", "web:app", "--fd", "{fd}"], "trio": ["web", "fd://{fd}"]}
-NO_DEAD_LETTERS = ("on_error=DeadLetter(), ", "")
+_FILE = re.compile(r"`(shop/\w+\.py)`(?:(?!\n\n).)*\n\n```py\n(.*?)```", re.DOTALL)
+SERVICE = {"shop/__init__.py": "", **dict(_FILE.findall(read_page("web-services")))}
+TESTS = dict(_FILE.findall(read_page("testing")))
+
+NO_DEAD_LETTERS = ("on_error=DeadLetter(),  #", "#")
 NO_VALIDATION = ("Query(pattern=", "Query(description=")
+SOON = ("start_timeout=30", "start_timeout=1")
+ANA = UUID(int=1)
 
 
-def programs_of(page):
-    return [source for kind, source, _ in examples_of(page) if kind == "web"]
-
-
-def program_for(library):
-    return dict(zip(COMMANDS, programs_of(PAGE), strict=True))[library]
-
-
-def test_each_web_service_has_a_command():
-    # test_versions.py runs that of versioned-deploys.md.
-    tested = {"web-services": len(COMMANDS), "versioned-deploys": 1}
-    assert {page.stem: len(programs_of(page)) for page in PAGES if programs_of(page)} == tested
+def test_the_pages_show_the_files_of_the_example():
+    """The text before a block takes the place of the file's docstring."""
+    shown = {name: re.sub(r'\A""".*?"""\n+|  # noqa: .*', "", source) for name, source in FILES.items()}
+    assert shown == SERVICE | TESTS
 
 
 @pytest.fixture
-def start(request, tmp_path, dsn, event_store_server):
-    """A function that starts a replica with some changes to its code, and returns it with a client."""
+def event_store_options():
+    return {"insecure": False}
 
-    def start_replica(*changes):
-        save_service(tmp_path, *changes, library=request.param)
-        return stack.enter_context(serving(tmp_path, variables, *COMMANDS[request.param]))
 
-    variables = {"TRIO_EXTREME_URL": url_of(event_store_server), "DATABASE_URL": dsn}
+class Deployment:
+    """The service's files and environment, with its servers."""
+
+    def __init__(self, stack, folder, node, dsn):
+        self._stack = stack
+        self.folder = folder
+        self.admin_url = node.connection_string
+        self.url = self.admin_url.replace("admin:changeit", "shop:secret")
+        self.dsn = f"postgresql://shop:secret@127.0.0.1:{urlsplit(dsn).port}/shop"
+        self.partners = stack.enter_context(serving_partners())
+        self.variables = {
+            "TRIO_EXTREME_URL": self.admin_url.replace("admin:changeit", "shop"),
+            "TRIO_EXTREME_PASSWORD_FILE": str(folder / "events-password"),
+            "DATABASE_URL_FILE": str(folder / "database-url"),
+            "PARTNER_URL": self.partners.url,
+            "NO_PROXY": "127.0.0.1",
+            # Two edits can leave the same size and time, so that Python would use the first one's bytecode.
+            "PYTHONDONTWRITEBYTECODE": "1",
+        }
+        self._as_admin = {"EVENTS_ADMIN_URL": self.admin_url, "DATABASE_ADMIN_URL": dsn}
+        save(folder, {"events-password": "secret\n", "database-url": f"{self.dsn}\n"})
+        self.edit()
+
+    def edit(self, *changes):
+        save(self.folder, edited_files(SERVICE, *changes))
+
+    def run(self, *arguments, **variables):
+        with running(self.folder, self.variables | variables, *arguments) as program:
+            return program.process.wait(TIMEOUT), program.log
+
+    def provision(self):
+        return self.run("shop.provision", **self._as_admin)
+
+    def start(self):
+        """Start a replica, and return it with a client."""
+        return self._stack.enter_context(
+            serving(self.folder, self.variables, "uvicorn", "shop.web:app", "--fd", "{fd}")
+        )
+
+    def append(self, stream, event):
+        with blocking.open_connection(self.url) as conn:
+            conn.append(stream, event)
+
+
+@pytest.fixture
+def unprovisioned(tmp_path, dsn, event_store_server):
     with ExitStack() as stack:
-        yield start_replica
+        yield Deployment(stack, tmp_path, event_store_server, dsn)
+    query(dsn, "DROP DATABASE IF EXISTS shop WITH (FORCE)")
+    query(dsn, "DROP ROLE IF EXISTS shop")
 
 
-def order(client, id):
-    return client.post("/orders/ana", params={"item": "tea", "id": id})
+@pytest.fixture
+def service(unprovisioned):
+    assert unprovisioned.provision() == (0, "")
+    return unprovisioned
+
+
+def order(client, id, item="tea"):
+    return client.post(f"/orders/{ANA}", params={"item": item, "id": str(UUID(int=id))})
 
 
 @pytest.mark.postgres
-@pytest.mark.parametrize("start", COMMANDS, indirect=True)
-def test_two_replicas_count_each_order_once(start, event_store_server):
-    first, to_first = start()
-    assert order(to_first, "1").json() == 1
-    second, to_second = start()
-    assert [order(to_second, each).json() for each in "12"] == [1, 2]
-    first.until(lambda: to_first.get("/sales").json() == [["tea", 2]])
+def test_two_replicas_count_each_order_once_and_tell_the_partners(service, event_store_server):
+    assert service.run("shop.release")[0] == 0
+    first, to_first = service.start()
+    assert order(to_first, 1).json() == 1
+    second, to_second = service.start()
+    assert [order(to_second, each).json() for each in (1, 2)] == [1, 2]
+    first.until(lambda: to_first.get("/sales").json() == {"tea": 2})
+    assert [client.get("/ready").status_code for client in (to_first, to_second)] == [200, 200]
     # uvicorn raises the signal again when it is done.
     assert first.terminate() in (0, -signal.SIGTERM)
-    assert "Traceback" not in first.log
+    assert not re.search("Traceback|WARNING", first.log + second.log)
 
-    event_store_server.call(lambda node: node.faults.restart(down=6))
-    assert order(to_second, "3").status_code == 503
-    second.until(lambda: order(to_second, "3").status_code == 200)
-    second.until(lambda: to_second.get("/sales").json() == [["tea", 3]])
-
-
-@pytest.mark.postgres
-@pytest.mark.parametrize("start", COMMANDS, indirect=True)
-def test_neither_bad_input_nor_a_bad_event_stops_the_service(start, event_store_server, dsn):
-    replica, client = start()
-    assert client.post("/orders/ana", params={"item": "\0", "id": "1"}).status_code == 422
-    with blocking.open_connection(url_of(event_store_server)) as conn:
-        conn.append("orders-ben", NewEvent("Unheard"))
-    assert order(client, "2").json() == 1
-    replica.until(lambda: client.get("/sales").json() == [["tea", 1]])
-    assert query(dsn, "SELECT count(*) FROM trio_extreme_dead_letters") == [(1,)]
+    event_store_server.call(lambda node: node.faults.kill())
+    assert order(to_second, 3).status_code == 503
+    assert to_second.get("/ready").status_code == 503
+    event_store_server.call(lambda node: node.faults.start())
+    second.until(lambda: order(to_second, 3).status_code == 200)
+    second.until(lambda: to_second.get("/sales").json() == {"tea": 3})
+    with blocking.open_connection(service.url) as conn:
+        ids = {str(event.id) for event in conn.read_all(filter=Filter.by_stream("orders-"))}
+    received = service.partners.received
+    second.until(lambda: set(received["/mail"]) == set(received["/warehouse"]) == ids)
 
 
 @pytest.mark.postgres
-@pytest.mark.parametrize("start", COMMANDS, indirect=True)
-def test_an_error_of_the_listener_ends_the_process(start, event_store_server):
-    replica, client = start(NO_DEAD_LETTERS)
-    assert order(client, "1").json() == 1
-    with blocking.open_connection(url_of(event_store_server)) as conn:
-        conn.append("orders-ben", NewEvent("Unheard"))
-    assert replica.process.wait(TIMEOUT) != 0
-    assert "UnknownEventType" in replica.log
+def test_neither_bad_input_nor_a_bad_event_stops_the_service(service):
+    service.edit(("MAX_ORDERS = 100", "MAX_ORDERS = 1"))
+    replica, client = service.start()
+    assert order(client, 1, "\0").status_code == 422
+    service.append("orders-ben", NewEvent("Unheard"))
+    service.append("catalogue-1", NewEvent.json("OrderPlaced", {"item": "of another service"}))
+    assert [order(client, each).status_code for each in (2, 3, 2)] == [200, 409, 200]
+    replica.until(lambda: client.get("/sales").json() == {"tea": 1})
+    replica.until(lambda: [each.get("dead_letters") for each in client.get("/ready").json()["listeners"]][:2] == [1, 1])
+    replica.until(lambda: service.partners.received["/warehouse"])
+    replica.terminate()
+    assert len(service.partners.received["/warehouse"]) == 1
 
 
 @pytest.mark.postgres
-@pytest.mark.parametrize("start", ["asyncio"], indirect=True)
-def test_a_command_that_ends_the_listener_is_still_answered(start):
-    replica, client = start(NO_DEAD_LETTERS, NO_VALIDATION)
-    assert order(client, "1").json() == 1
-    assert client.post("/orders/ana", params={"item": "\0", "id": "2"}).json() == 2
-    assert replica.process.wait(TIMEOUT) != 0
-
-
-def save_example(name, folder):
-    examples = [*examples_of(PAGE), *examples_of(find_page("testing"))]
-    (source,) = [source for _, source, saved_as in examples if saved_as == name]
-    (folder / name).write_text(source, "utf-8")
-
-
-def run_the_manuals_tests(name, folder, variables, *options, code=0, outcome="2 passed"):
-    save_example(name, folder)
-    with running(folder, variables, "pytest", "-p", "no:cacheprovider", *options, name) as tests:
-        assert tests.process.wait(TIMEOUT) == code, tests.log
-    assert outcome in tests.log
-
-
-def save_service(folder, *changes, library="asyncio"):
-    """Save the service with its `conftest.py`. Each change is a text and its replacement."""
-    sources = {
-        "sales.py": with_postgres(ROOT / "docs/guides/read-models.md")[0],
-        "web.py": program_for(library),
-    }
-    for old, new in changes:
-        assert any(old in source for source in sources.values())
-        sources = {name: source.replace(old, new) for name, source in sources.items()}
-    for name, source in sources.items():
-        (folder / name).write_text(source, "utf-8")
-    save_example("conftest.py", folder)
-
-
-SOON = ("start_timeout=30", "start_timeout=1")
-
-
-@pytest.mark.postgres
-def test_the_service_for_asyncio_is_started_by_one_test_after_another_in_each_run(tmp_path, dsn):
-    save_service(tmp_path)
+def test_a_dead_letter_fails_only_the_release_of_a_version_that_no_replica_runs(service):
+    service.append("orders-ben", NewEvent.json("OrderPlaced", {}))
     for _ in range(2):
-        run_the_manuals_tests("test_web.py", tmp_path, {"DATABASE_URL": dsn})
-    assert query(dsn, "SELECT FROM pg_database WHERE starts_with(datname, 'test')") == []
-    assert query(dsn, "SELECT to_regclass('sales')") == [(None,)]
+        code, log = service.run("shop.release")
+        assert (code, log.strip().endswith("has dead letters")) == (1, True)
+    replica, client = service.start()
+    replica.until(lambda: client.get("/ready").json()["listeners"][0]["dead_letters"] == 1)
+    assert service.run("shop.release")[0] == 0
 
 
 @pytest.mark.postgres
-def test_a_typo_in_a_handler_is_an_ordinary_failure_of_its_tests(tmp_path, dsn):
-    save_service(tmp_path, ("event.body.item", "event.body.iten"))
-    run_the_manuals_tests("test_web.py", tmp_path, {"DATABASE_URL": dsn}, "-x", code=1, outcome="no attribute 'iten'")
+def test_a_command_that_ends_the_listener_is_answered_and_the_process_ends(service):
+    # If the handler failed before the append is answered, the connection would close first, and the status be 503.
+    after_the_answer = [
+        ("\nSETUP = ", "\nimport asyncio\nanswered = asyncio.Event()\nSETUP = "),
+        ("    db.defer(", "    await answered.wait()\n    db.defer("),
+        ("    await listener.has_reached", "    reports.answered.set()\n    await listener.has_reached"),
+    ]
+    service.edit(NO_DEAD_LETTERS, NO_VALIDATION, *after_the_answer)
+    replica, client = service.start()
+    assert order(client, 1, "\0").json() == 1
+    assert replica.process.wait(TIMEOUT) != 0
 
 
 @pytest.mark.postgres
-def test_without_its_database_the_service_ends_and_its_tests_fail(tmp_path, event_store_server, dsn):
-    save_service(tmp_path, SOON)
+def test_the_script_grants_no_more_than_the_service_needs(service):
+    assert service.provision() == (0, "")
+    service.append("orders-ben", NewEvent("Noted"))
+    with blocking.open_admin(service.admin_url) as admin:
+        admin.create_user("guest", "secret")
+    with (
+        blocking.open_connection(service.url) as conn,
+        blocking.open_connection(service.url.replace("shop:", "guest:")) as guest,
+    ):
+        for call in [
+            lambda: conn.delete_stream("orders-ben", expected=0),
+            lambda: conn.update_metadata("orders-ben", max_count=1),
+            lambda: conn.update_metadata(ALL, acl=Acl(read="guest")),
+            lambda: conn.append("$settings", NewEvent("Noted")),
+            lambda: conn.delete_persistent(ALL, "warehouse"),
+            lambda: guest.append("orders-ben", NewEvent("Noted")),
+            lambda: list(guest.read_stream("orders-ben")),
+            lambda: list(guest.read_all()),
+        ]:
+            with pytest.raises(AccessDenied):
+                call()
+    for statement in ["CREATE ROLE other", "CREATE DATABASE other", "ALTER DATABASE shop CONNECTION LIMIT 1"]:
+        with pytest.raises(psycopg.errors.InsufficientPrivilege):
+            query(service.dsn, statement)
+
+
+@pytest.mark.postgres
+def test_an_existing_user_keeps_its_groups_and_must_have_the_password(unprovisioned):
+    with blocking.open_admin(unprovisioned.admin_url) as admin:
+        admin.create_user("shop", "another", groups=["audit"])
+        code, log = unprovisioned.provision()
+        assert (code, "NotAuthenticated" in log) == (1, True)
+        admin.reset_password("shop", "secret")
+        assert unprovisioned.provision() == (0, "")
+        assert set(admin.user("shop").groups) == {"audit", "services"}
+
+
+@pytest.mark.postgres
+def test_without_its_database_the_service_ends(service):
+    service.edit(SOON)
     with refusing_port() as port:
-        variables = {"DATABASE_URL": f"postgresql://shop@127.0.0.1:{port}/shop"}
-        # The database goes away after `conftest.py` has created it.
-        with (tmp_path / "conftest.py").open("a", encoding="utf-8") as conftest:
-            conftest.write(f"    os.environ.update({variables!r})\n")
-        outcome = "waits for its database"
-        run_the_manuals_tests("test_web.py", tmp_path, {"DATABASE_URL": dsn}, "-x", code=1, outcome=outcome)
-        variables["TRIO_EXTREME_URL"] = url_of(event_store_server)
-        with running(tmp_path, variables, "uvicorn", "web:app", "--port", "0") as service:
-            assert service.process.wait(TIMEOUT) != 0
-    assert "(start_timeout): listener 'sales' waits for its database" in service.log
+        save(service.folder, {"database-url": f"postgresql://shop@127.0.0.1:{port}/shop"})
+        code, log = service.run("uvicorn", "shop.web:app", "--port", "0")
+    assert code != 0
+    assert "listener 'reports' waits for its database" in log
 
 
 @pytest.mark.postgres
-def test_the_service_starts_after_a_failover_while_the_first_host_is_silent(
-    tmp_path, dsn, silent_host, event_store_server
-):
+def test_the_service_starts_after_a_failover_while_the_first_host_is_silent(service, silent_host):
     page = (ROOT / "docs/operations/postgres.md").read_text("utf-8")
     (options,) = re.findall(r"\?host=db1,db2&port=5432,5432(&.+)'", page)
     first = silent_host()
-    second = urlsplit(dsn)
-    hosts = f"host=127.0.0.1,127.0.0.1&port={first.port},{second.port}"
-    variables = {
-        "TRIO_EXTREME_URL": url_of(event_store_server),
-        "DATABASE_URL": f"postgresql://{second.username}:{second.password}@{second.path}?{hosts}{options}",
-    }
+    hosts = f"host=127.0.0.1,127.0.0.1&port={first.port},{urlsplit(service.dsn).port}"
+    save(service.folder, {"database-url": f"postgresql://shop:secret@/shop?{hosts}{options}"})
     # With this `timeout`, only the manual's `connect_timeout` leaves the first host before `start_timeout`.
-    save_service(
-        tmp_path,
-        ("setup=SETUP)\n    options", "setup=SETUP, timeout=60)\n    options"),
-    )
-    with serving(tmp_path, variables, *COMMANDS["asyncio"]) as (replica, client):
-        replica.until(lambda: "Application startup complete" in replica.log)
-        assert first.count_logins() > 0
-        assert order(client, "1").json() == 1
-        replica.until(lambda: client.get("/sales").json() == [["tea", 1]])
+    service.edit(("PostgresCheckpoints(database_url", "PostgresCheckpoints(database_url, timeout=60"))
+    replica, client = service.start()
+    replica.until(lambda: "Application startup complete" in replica.log)
+    assert first.count_logins() > 0
+    assert order(client, 1).json() == 1
+    replica.until(lambda: client.get("/sales").json() == {"tea": 1})
+
+
+# --- the service's own tests
+
+
+def run_tests(folder, dsn, *changes, options=()):
+    save(folder, edited_files(SERVICE | TESTS, *changes))
+    # A developer's shell may still have the variables of a deploy.
+    variables = {"TEST_DATABASE_URL": dsn, "TRIO_EXTREME_PASSWORD_FILE": "missing", "DATABASE_URL_FILE": "missing"}
+    with running(folder, variables, "pytest", "-p", "no:cacheprovider", *options, "shop") as tests:
+        return tests.process.wait(TIMEOUT), tests.log
+
+
+@pytest.mark.postgres
+def test_the_tests_of_the_service_pass_and_leave_nothing(tmp_path, dsn):
+    code, log = run_tests(tmp_path, dsn)
+    assert (code, "5 passed" in log) == (0, True), log
+    assert query(dsn, "SELECT FROM pg_database WHERE starts_with(datname, 'test')") == []
+    assert query(dsn, "SELECT FROM pg_tables WHERE tablename ~ '^(sales|trio_extreme)'") == []
+
+
+@pytest.mark.postgres
+@pytest.mark.parametrize(
+    ("change", "outcome"),
+    [
+        (("event.body.item", "event.body.iten"), "no attribute 'iten'"),
+        (('Acl(read="services"))', "Acl(read=()))"), "AccessDenied"),
+        pytest.param(
+            ('streams = Acl(read="services"', "streams = Acl(read=()"), "AccessDenied", marks=pytest.mark.long
+        ),
+        pytest.param(('write="services"', "write=()"), "AccessDenied", marks=pytest.mark.long),
+        pytest.param(('ALL, "warehouse", Pers', 'ALL, "other", Pers'), "GroupNotFound", marks=pytest.mark.long),
+    ],
+    ids=["typo", "$all", "read", "write", "group"],
+)
+def test_the_tests_of_the_service_find_a_typo_and_a_missing_grant(tmp_path, dsn, change, outcome):
+    code, log = run_tests(tmp_path, dsn, change, options=["-k", "repeated_order"])
+    assert (code, outcome in log) == (1, True), log
 
 
 @pytest.mark.long
 def test_the_tests_for_pytest_asyncio_pass(tmp_path):
-    options = ["-Werror", "-oasyncio_default_fixture_loop_scope=function"]
+    (source,) = [source for _, source, name in examples_of(find_page("testing")) if name == "test_appends.py"]
+    save(tmp_path, {"test_appends.py": source})
+    options = ["-p", "no:cacheprovider", "-Werror", "-oasyncio_default_fixture_loop_scope=function"]
     for _ in range(2):
-        run_the_manuals_tests("test_appends.py", tmp_path, {}, *options)
+        with running(tmp_path, {}, "pytest", *options, "test_appends.py") as tests:
+            assert tests.process.wait(TIMEOUT) == 0, tests.log
+        assert "1 passed" in tests.log

@@ -12,6 +12,7 @@ import trio
 from tests.checkpoints.models import blocks_of
 from tests.documents.pages import ROOT
 from tests.examples.processes import TIMEOUT, running, serving
+from tests.examples.shop import FILES, edited, edited_files, save
 from tests.support.postgres import PASSWORD
 from trio_extreme import InvalidArgument, ReadModelVersion
 
@@ -32,14 +33,6 @@ def former_block_with(text):
     return block
 
 
-def edited(source, *changes):
-    """Return the source after the changes, each of which is a text and its replacement."""
-    for old, new in changes:
-        assert old in source
-        source = source.replace(old, new)
-    return source
-
-
 def sql_to_drop(schema):
     """Return the statement with which 0.9.0 dropped a version."""
     return edited(former_block_with("DROP SCHEMA"), ("reports_v1", schema))
@@ -55,26 +48,38 @@ async def run_command(word, dsn, *more, page="versioned-deploys"):
 
 # --- the files of the three services
 
-PSYCOPG = {"reports.py": block_with("SETUP = ", "python"), "web.py": block_with("FastAPI(", "python")}
-
-_SQL_PART = re.search(r"@handlers.*?\n\n\n", PSYCOPG["reports.py"], re.DOTALL)[0]
-STORE = "store = PostgresCheckpoints(DSN, version=VERSION, setup=SETUP)\n"
-_QUERY = re.search(r"def sales\(\):.*?\n\n\n", PSYCOPG["web.py"], re.DOTALL)[0]
-_ORM_QUERY = """async def sales():
+STORE = "store = PostgresCheckpoints(database_url, version=VERSION, setup=SETUP)\n"
+_ORM_QUERY = """async def sales() -> dict[str, int]:
     async with reports.Session() as db:
         rows = await db.execute(reports.sa.select(reports.Sale.item, reports.sa.func.count()).group_by("item"))
-        return list(map(tuple, rows))
+        return {item: many for item, many in rows}
 
 
 """
-SQLALCHEMY = {
-    "reports.py": edited(PSYCOPG["reports.py"], (_SQL_PART, ""), (STORE, block_with("class ReadModel"))),
-    "web.py": edited(
-        PSYCOPG["web.py"],
-        (_QUERY, _ORM_QUERY),
-        ("PostgresCheckpoints(DSN)", "reports.SqlAlchemyCheckpoints(reports.Session)"),
-    ),
-}
+
+
+def with_sqlalchemy(files):
+    """Return the files of the service after the page's changes for SQLAlchemy."""
+    return edited_files(
+        files | {"shop/db.py": block_with("create_async_engine")},
+        (re.compile(r"^SETUP = .*?(?=^def make_listener)", re.DOTALL | re.MULTILINE), block_with("class ReadModel")),
+        (re.compile(r"def sales\(\).*?\n\n\n", re.DOTALL), _ORM_QUERY),
+        ("psycopg.OperationalError", "reports.sa.exc.OperationalError"),
+        ("PostgresCheckpoints(database_url)", "SqlAlchemyCheckpoints(Session)"),
+        ("\nhttp = ", "\nfrom .reports import Session, SqlAlchemyCheckpoints\nhttp = "),
+    )
+
+
+# These tests are about the read model, so the service has no warehouse, logs its mail, and needs no secret files.
+PSYCOPG = edited_files(
+    {name: source for name, source in FILES.items() if not re.search("test|provision", name)},
+    ('Path(os.environ["DATABASE_URL_FILE"]).read_text().strip()', 'os.environ["DATABASE_URL"]'),
+    ("listener, mailer, warehouse", "listener, mailer"),
+    ("import httpx", "import logging"),
+    (re.compile(r"http = .*"), "http = None"),
+    ('await send("/mail", event)', 'logging.getLogger("trio_extreme").info("receipt for %s", event.id)'),
+)
+SQLALCHEMY = with_sqlalchemy(PSYCOPG)
 
 _VIEWS = """
 from django.db.models import Count
@@ -89,6 +94,18 @@ def sales(request, **where):
 
 urlpatterns = [path("sales", sales), path("sales/<item>", sales)]
 """
+_MAILER = """
+from reports.listener import ALL, ORDERS, DjangoCheckpoints
+from trio_extreme import END
+
+
+def send(event, db):
+    logging.info("receipt for %s", event.id)
+
+
+store = DjangoCheckpoints()
+mailer = blocking.Listener(conn, ALL, send, filter=ORDERS, checkpoints=store, name="mailer", start=END, standby=True)
+"""
 WSGI = "from django.core.wsgi import get_wsgi_application\napplication = get_wsgi_application()\n"
 DJANGO = {
     "views.py": _VIEWS,
@@ -96,7 +113,11 @@ DJANGO = {
     "reports/__init__.py": "",
     "reports/models.py": block_with("class Sale(models"),
     "reports/listener.py": block_with("setup=[Sale]"),
-    "reports/management/commands/listen.py": block_with("class Command"),
+    "reports/management/commands/listen.py": edited(
+        block_with("class Command"),
+        ("class Command", f"{_MAILER}class Command"),
+        ("(listener, start_timeout=30) as running", "(listener, mailer, start_timeout=30) as running"),
+    ),
 }
 
 FORMER_DJANGO = {
@@ -129,6 +150,8 @@ class Release:
         self.folder = folder
         self.schema = f"reports_v{number}"
         self._is_django = "wsgi.py" in files
+        # The service of 0.9.0 is one file.
+        self._release_step, self._app = ("web", "web:app") if "web.py" in files else ("shop.release", "shop.web:app")
         # Two edits can leave the same size and time, so that Python would use the first one's bytecode.
         self._variables = {"DATABASE_URL": dsn, "DJANGO_SETTINGS_MODULE": "settings", "PYTHONDONTWRITEBYTECODE": "1"}
         self._programs = []
@@ -136,20 +159,17 @@ class Release:
         self.edit((NUMBER, number), *changes)
 
     def save(self, files):
-        for name, source in files.items():
-            (self.folder / name).parent.mkdir(parents=True, exist_ok=True)
-            (self.folder / name).write_text(source, "utf-8")
+        save(self.folder, files)
 
     def edit(self, *changes):
-        for old, new in changes:
-            sources = {path: text for path in self.folder.rglob("*.py") if old in (text := path.read_text("utf-8"))}
-            assert sources, old
-            self.save({path: text.replace(old, new) for path, text in sources.items()})
+        self.save(edited_files({path: path.read_text("utf-8") for path in self.folder.rglob("*.py")}, *changes))
 
     def paste_checksum(self, checksum=None):
         """Replace the stated checksum. By default, take the one that `check_sources` tells."""
         if checksum is None:
-            listed = ["reports/models.py", "reports/listener.py"] if self._is_django else ["reports.py"]
+            listed = ["shop/events.py", "shop/reports.py"]
+            if self._is_django:
+                listed = ["reports/models.py", "reports/listener.py"]
             try:
                 ReadModelVersion("any", "1").check_sources([self.folder / name for name in listed], "")
             except InvalidArgument as error:
@@ -158,14 +178,17 @@ class Release:
         self.edit((re.search(r'checksum="\w+"', sources)[0], f'checksum="{checksum}"'))
         return self
 
+    def running(self, *arguments):
+        return running(self.folder, self._variables, *arguments)
+
     def run(self, *arguments):
         """Run a module to its end, and return the exit code with the output."""
-        with running(self.folder, self._variables, *arguments) as program:
+        with self.running(*arguments) as program:
             self._programs.append(program)
             return program.process.wait(TIMEOUT), program.log
 
     def try_build(self):
-        return self.run("django", "listen", "--build") if self._is_django else self.run("web")
+        return self.run("django", "listen", "--build") if self._is_django else self.run(self._release_step)
 
     def build(self):
         code, log = self.try_build()
@@ -177,7 +200,7 @@ class Release:
     def serve_web(self):
         """Start the web server of a replica, and yield it with a client."""
         gunicorn = ["gunicorn", "--preload", "--workers=2", "--bind=fd://{fd}", "wsgi"]
-        command = gunicorn if self._is_django else ["uvicorn", "web:app", "--fd", "{fd}"]
+        command = gunicorn if self._is_django else ["uvicorn", self._app, "--fd", "{fd}"]
         with serving(self.folder, self._variables, *command) as (web, client):
             self._programs.append(web)
             yield web, client
@@ -190,7 +213,7 @@ class Release:
         earlier = len(self._programs)
         with ExitStack() as stack:
             if self._is_django:
-                worker = stack.enter_context(running(self.folder, self._variables, "django", "listen"))
+                worker = stack.enter_context(self.running("django", "listen"))
                 self._programs.append(worker)
             _, client = stack.enter_context(self.serve_web())
             yield lambda path="/sales": dict(client.get(path).json())

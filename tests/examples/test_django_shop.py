@@ -83,7 +83,7 @@ from django.test import Client
 from trio_extreme.testing import serve_event_store
 
 with serve_event_store() as server:
-    settings.EVENT_STORE_URL = replace(server.settings, operation_timeout=2)
+    settings.EVENT_STORE = replace(server.settings, operation_timeout=2)
     client = Client(SERVER_NAME="localhost")
     client.post("/orders", {"item": "tea"})
     server.call(lambda node: node.faults.pause())

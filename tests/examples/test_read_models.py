@@ -5,14 +5,13 @@ import runpy
 from decimal import Decimal
 
 import pytest
-from sqlalchemy import NullPool, make_url
 
 from examples import read_model
 from examples.service.accounts import TYPES, Deposited, Withdrawn
 from examples.service.balances import Balances
 from examples.ticket_shop.domain import Confirmed, Expired, Reserved, TooLate
-from tests.examples.processes import ROOT, TIMEOUT, running, url_of
-from tests.support.postgres import dsn, postgres, query
+from tests.examples.processes import TIMEOUT, running, url_of
+from tests.support.postgres import dsn, postgres
 from trio_extreme import NewEvent
 from trio_extreme.testing import aio, check_listener
 
@@ -72,18 +71,6 @@ async def test_the_balances_of_the_service(database):
         read="SELECT * FROM balances",
         reset="DELETE FROM balances",
     )
-
-
-@pytest.mark.postgres
-def test_the_balances_of_the_asyncio_service(dsn):
-    from sqlalchemy.ext.asyncio import create_async_engine  # noqa: PLC0415 - it needs greenlet
-
-    from examples.asyncio_service import balances  # noqa: PLC0415 - as above
-
-    query(dsn, (ROOT / "examples/asyncio_service/schema.sql").read_text("utf-8"))
-    engine = create_async_engine(make_url(dsn).set(drivername="postgresql+psycopg"), poolclass=NullPool)
-    sql = {"read": "SELECT * FROM account_balances", "reset": "DELETE FROM account_balances"}
-    asyncio.run(aio.check_listener(lambda conn: balances.make_listener(conn, engine), PAYMENTS, **sql))
 
 
 def test_the_orders_of_the_ticket_shop(tmp_path, monkeypatch, event_store_server):

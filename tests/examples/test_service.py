@@ -1,7 +1,6 @@
-"""The service of docs/guides/web-services.md, run as that page says."""
+"""examples/service, run as its docstrings say."""
 
 import os
-import re
 import signal
 import socket
 import sqlite3
@@ -189,11 +188,6 @@ async def test_the_health_check_fails_if_the_server_is_lost_while_it_asks_the_da
         async with httpx.AsyncClient(transport=httpx.ASGITransport(make_app(conn, balances, listeners))) as client:
             response = await client.get("http://service/health")
     assert (response.status_code, response.json()["is_connected"]) == (503, False)
-
-
-def test_the_health_check_is_the_recipe_of_the_manual():
-    (recipe,) = re.findall(r"is_ready = .*", (ROOT / "docs/operations/replicas.md").read_text("utf-8"))
-    assert recipe in (ROOT / "examples/service/web.py").read_text("utf-8")
 
 
 @pytest.mark.parametrize("version", ["4.1.1", "26.1"])

@@ -1,4 +1,4 @@
-"""examples/asyncio_service under uvicorn with two workers, and a real PostgreSQL."""
+"""examples/shop, with the manual's changes for SQLAlchemy, under uvicorn with two workers, and a real PostgreSQL."""
 
 import os
 import re
@@ -10,13 +10,15 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 import httpx
 import pytest
 
 from tests.bridge.using import wait_until
-from tests.examples.processes import ROOT, TIMEOUT, serving, url_of
+from tests.documents.versioned import NUMBER, SQLALCHEMY
+from tests.examples.processes import TIMEOUT, serving, url_of
+from tests.examples.shop import edited_files, save
 from tests.support.postgres import dsn, postgres, query
 from trio_extreme import NewEvent, blocking
 
@@ -24,7 +26,8 @@ __all__ = ["dsn", "postgres"]
 
 pytestmark = pytest.mark.postgres
 
-ACCOUNTS = ["ana", "ana", "ben", "cem"]
+ANA, BEN, CEM = (str(UUID(int=number)) for number in range(3))
+CUSTOMERS = [ANA, ANA, BEN, CEM]
 """One for each client. Two of them conflict."""
 
 DAWDLE = """
@@ -32,14 +35,18 @@ CREATE OR REPLACE FUNCTION dawdle() RETURNS trigger LANGUAGE plpgsql
     AS 'BEGIN PERFORM pg_sleep({seconds}); RETURN NULL; END';
 """
 TRIGGERS = """
-CREATE TRIGGER in_handler AFTER INSERT ON account_balances EXECUTE FUNCTION dawdle();
-CREATE TABLE trio_extreme_checkpoints (name TEXT PRIMARY KEY, checkpoint TEXT NOT NULL);
-CREATE CONSTRAINT TRIGGER in_commit AFTER UPDATE ON trio_extreme_checkpoints INITIALLY DEFERRED
+CREATE TRIGGER in_handler AFTER INSERT ON reports_v1.sales EXECUTE FUNCTION dawdle();
+CREATE CONSTRAINT TRIGGER in_commit AFTER UPDATE ON reports_v1.trio_extreme_checkpoints INITIALLY DEFERRED
     FOR EACH ROW EXECUTE FUNCTION dawdle();
 """
-HOLDERS = "FROM pg_stat_activity JOIN pg_locks USING (pid) WHERE locktype = 'advisory' AND objsubid = 1 AND granted"
+HOLDERS = (
+    "FROM pg_stat_activity JOIN pg_locks USING (pid) "
+    "WHERE locktype = 'advisory' AND objsubid = 1 AND mode = 'ExclusiveLock' AND granted"
+)
 SESSIONS = "FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
-HANDLER, COMMIT = "INSERT INTO account_balances", "COMMIT"
+HANDLER, COMMIT = "INSERT INTO reports_v1.sales", "COMMIT"
+# Without the mailer, only the read model holds a lock.
+CHANGES = [(NUMBER, "1"), ("listener, mailer", "listener"), ("MAX_ORDERS = 100", "MAX_ORDERS = 100_000")]
 
 
 class Service:
@@ -47,7 +54,7 @@ class Service:
 
     def __init__(self, server, client, dsn):
         self.server, self.client, self.query = server, client, partial(query, dsn)
-        self.paid = []
+        self.ordered = []
 
     def workers(self):
         return [int(pid) for pid in re.findall(r"Started server process \[(\d+)\]", self.server.log)]
@@ -55,29 +62,30 @@ class Service:
     def until_started(self, count):
         self.server.until(lambda: self.server.log.count("Application startup complete") >= count)
 
-    def post(self, account, kind, amount, **more):
-        return self.client.post(f"/accounts/{account}/{kind}", json={"amount": amount, **more}).status_code
+    def post(self, customer, id):
+        """Order an item that has the customer's name, so that the sales count each customer's orders."""
+        return self.client.post(f"/orders/{customer}", params={"item": customer, "id": id}).status_code
 
-    def pay(self, account):
-        """Deposit 1, as a client that repeats a request until it is answered."""
+    def order(self, customer):
+        """Place an order, as a client that repeats a request until it is answered."""
         id_, deadline = str(uuid4()), time.monotonic() + TIMEOUT
         while True:
             with suppress(httpx.TransportError):
-                status = self.post(account, "deposits", "1", id=id_)
+                status = self.post(customer, id_)
                 if status == 200:
-                    return self.paid.append(account)
+                    return self.ordered.append(customer)
                 assert status == 503, self.server.log
             assert time.monotonic() < deadline, self.server.log
 
     @contextmanager
     def under_load(self):
-        def keep_paying(account):
+        def keep_ordering(customer):
             while not done.is_set():
-                self.pay(account)
+                self.order(customer)
 
         done = threading.Event()
-        with ThreadPoolExecutor(len(ACCOUNTS)) as threads:
-            clients = [threads.submit(keep_paying, account) for account in ACCOUNTS]
+        with ThreadPoolExecutor(len(CUSTOMERS)) as threads:
+            clients = [threads.submit(keep_ordering, customer) for customer in CUSTOMERS]
             try:
                 yield
             finally:
@@ -113,25 +121,25 @@ class Service:
         self.query(f"SELECT pg_terminate_backend(pid, 10000) {sessions}")
 
     def until_all_is_counted(self):
-        """A last payment shows that the listener has passed all others."""
-        last = uuid4().hex
-        self.pay(last)
-        self.server.until(lambda: last in self.balances())
+        """A last order shows that the listener has passed all others."""
+        last = str(uuid4())
+        self.order(last)
+        self.server.until(lambda: last in self.sales())
 
-    def balances(self):
-        return dict(self.query("SELECT * FROM account_balances"))
+    def sales(self):
+        return dict(self.query("SELECT item, count(*) FROM reports_v1.sales GROUP BY item"))
 
 
 @pytest.fixture
 def service(tmp_path, dsn, event_store_server):
-    query(dsn, (ROOT / "examples/asyncio_service/schema.sql").read_text())
-    # So that a fault can hit the middle of a statement.
-    query(dsn, DAWDLE.format(seconds=0.03) + TRIGGERS)
+    save(tmp_path, edited_files(SQLALCHEMY, *CHANGES))
     variables = {"TRIO_EXTREME_URL": url_of(event_store_server), "DATABASE_URL": dsn}
-    command = ["uvicorn", "examples.asyncio_service.web:app", "--workers", "2", "--fd", "{fd}", "--no-access-log"]
+    command = ["uvicorn", "shop.web:app", "--workers", "2", "--fd", "{fd}", "--no-access-log"]
     with serving(tmp_path, variables, *command) as (server, client):
         started = Service(server, client, dsn)
         started.until_started(2)
+        # So that a fault can hit the middle of a statement.
+        query(dsn, DAWDLE.format(seconds=0.03) + TRIGGERS)
         yield started
 
 
@@ -143,7 +151,7 @@ def service(tmp_path, dsn, event_store_server):
         pytest.param({"version": "22.10"}, 10, id="TCP, long", marks=pytest.mark.long),
     ],
 )
-def test_each_payment_counts_once_through_kills_and_outages(service, postgres, event_store_server, rounds):
+def test_each_order_counts_once_through_kills_and_outages(service, postgres, event_store_server, rounds):
     with service.under_load():
         for _ in range(rounds):
             service.kill_holder_in(HANDLER)
@@ -152,29 +160,28 @@ def test_each_payment_counts_once_through_kills_and_outages(service, postgres, e
             service.cut_in(COMMIT, HOLDERS)
             service.until_holder_is_in(COMMIT)
             postgres.kill()
-            assert service.client.get("/accounts/ana").status_code == 503
+            assert service.client.get("/sales").status_code == 503
             postgres.start()
     service.until_all_is_counted()
 
-    paid = Counter(service.paid)
-    assert service.balances() == paid
+    ordered = Counter(service.ordered)
+    assert service.sales() == ordered
     with blocking.open_connection(event_store_server.settings) as conn:
-        assert {account: conn.last_number(f"account-{account}") + 1 for account in paid} == paid
+        assert {customer: conn.last_number(f"orders-{customer}") + 1 for customer in ordered} == ordered
     assert len(service.workers()) == 2 + 2 * rounds, "a worker has ended that was not killed"
     assert service.query(f"SELECT count(*) {HOLDERS}") == [(1,)]
 
 
 def test_a_query_shows_a_command_and_sigterm_ends_both_workers_cleanly(service):
-    assert service.client.get("/accounts/ana").status_code == 404
+    assert service.client.get("/sales").json() == {}
     for number in range(1, 9):
-        service.pay("ana")
-        assert service.client.get("/accounts/ana").json() == {"balance": str(number)}
-    assert [service.post("ana", "withdrawals", amount) for amount in ("9", "0.001", "8")] == [409, 422, 200]
+        service.order(ANA)
+        assert service.client.get("/sales").json() == {ANA: number}
 
     # The request waits for a handler that never ends by itself.
     service.query(DAWDLE.format(seconds=3600))
     with ThreadPoolExecutor(1) as thread:
-        request = thread.submit(service.post, "ana", "deposits", "1")
+        request = thread.submit(service.post, ANA, str(uuid4()))
         service.until_holder_is_in(HANDLER)
         assert service.server.terminate() == 0
         assert request.result() == 200
@@ -182,14 +189,14 @@ def test_a_query_shows_a_command_and_sigterm_ends_both_workers_cleanly(service):
     assert not re.search("Traceback|ERROR|Warning", service.server.log), service.server.log
     # The server notices within half a second that the client of a running statement is gone.
     wait_until(lambda: service.query(f"SELECT pid {HOLDERS}") == [])
-    assert service.balances() == {"ana": 0}
+    assert service.sales() == {ANA: 8}
 
 
 def test_a_bad_event_becomes_a_dead_letter_and_an_error_of_the_listener_ends_its_worker(service, event_store_server):
     with blocking.open_connection(event_store_server.settings) as conn:
-        conn.append("account-ana", NewEvent.json("Frozen", {}))
+        conn.append("orders-ana", NewEvent.json("Frozen", {}))
     service.server.until(lambda: "made a dead letter of" in service.server.log)
     assert len(service.workers()) == 2
-    service.query("UPDATE trio_extreme_checkpoints SET checkpoint = 'nonsense'")
+    service.query("UPDATE reports_v1.trio_extreme_checkpoints SET checkpoint = 'nonsense'")
     service.server.until(lambda: "Finished server process" in service.server.log)
-    assert re.search(r"CheckpointError: checkpoint 'account_balances' .* is damaged", service.server.log)
+    assert re.search(r"CheckpointError: checkpoint 'reports' .* is damaged", service.server.log)

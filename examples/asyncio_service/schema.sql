@@ -1,1 +1,0 @@
-CREATE TABLE account_balances (account TEXT PRIMARY KEY, balance NUMERIC NOT NULL);
