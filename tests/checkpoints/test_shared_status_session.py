@@ -5,6 +5,7 @@
 import inspect
 import json
 import re
+import threading
 import time
 from contextlib import asynccontextmanager, suppress
 from functools import partial, wraps
@@ -306,6 +307,21 @@ async def test_the_session_outlives_the_first_listener_and_another_block(service
     assert (service.shown("abx"), service.warnings) == ([], [])
 
 
+@each_store
+@in_its_api
+async def test_a_block_that_ends_before_its_first_write_still_creates_the_tables(service, monkeypatch):
+    async def open_late(rows, writer, is_over, warnings):
+        is_open.set()
+        await is_over.wait()
+
+    is_open = threading.Event()
+    monkeypatch.setattr(publishing, "_keep_current", open_late)
+    monkeypatch.setattr(status_session, "_LAST_CREATION_TIME", 15)
+    async with service.running(service.versions("ab")):
+        await service.until(is_open.is_set)
+    assert service.query(f"TABLE a_v1.{TABLE} UNION ALL TABLE b_v1.{TABLE}") == []
+
+
 # --- locks
 
 
@@ -515,10 +531,8 @@ async def test_the_own_row_is_not_purged_after_a_long_outage(service, monkeypatc
         await service.until_all("a", "live")
         service.query(f"UPDATE a_v1.{TABLE} SET updated = 0")
         service.query(f"SELECT pg_terminate_backend(pid, 10000) {OTHERS}")
-        with monkeypatch.context() as patch:
-            patch.setattr(publishing, "INTERVAL", 0.2)
-            await service.pause("a")
-            await service.until(lambda: service.warnings)
+        monkeypatch.setattr(publishing, "INTERVAL", 1)
+        await service.pause("a")
         await service.until(lambda: service.query(f"SELECT updated > 0 FROM a_v1.{TABLE}") != [(False,)])
         assert len(service.shown("a")) == 1
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from typing import Any, Protocol
 
@@ -19,22 +19,21 @@ class StatusWriter(Protocol):
     async def write(self, texts: Mapping[str, str]) -> dict[str, CheckpointError]:
         """Write the statuses of the rows with these ids. Return the errors that concern single rows."""
 
-    async def remove(self, ids: Sequence[str]) -> None:
-        """Remove those of these rows that can be removed at once."""
+    async def leave(self) -> None:
+        """Remove the rows that can be removed at once. Create missing tables if there is time."""
 
 
 class _SqliteWriter:
-    def __init__(self, table: StatusTable) -> None:
+    def __init__(self, table: StatusTable, row_id: str) -> None:
         self._table = table
+        self._row_id = row_id
 
     async def write(self, texts: Mapping[str, str]) -> dict[str, CheckpointError]:
-        for row_id, text in texts.items():
-            await self._table.write(row_id, text)
+        await self._table.write(self._row_id, texts[self._row_id])
         return {}
 
-    async def remove(self, ids: Sequence[str]) -> None:
-        for row_id in ids:
-            await self._table.remove(row_id)
+    async def leave(self) -> None:
+        await self._table.remove(self._row_id)
 
 
 @asynccontextmanager
@@ -43,14 +42,14 @@ async def open_status_writer(
 ) -> AsyncIterator[StatusWriter]:
     """Connect for stores that have the same `login_of`. Their keys are the ids of their rows.
 
-    Once `is_over` returns True, a `write` may return early, to leave time for `remove`. Any thread may call it.
+    Once `is_over` returns True, a `write` may return early, to leave time for `leave`. Any thread may call it.
     """
     if shared := {key: store for key, store in stores.items() if is_in_postgres(store)}:
         async with open_shared_writer(shared, is_over) as writer:
             yield writer
         return
-    (store,) = stores.values()
+    ((row_id, store),) = stores.items()
     async with open_session(store, OBSERVER) as session:
         table = StatusTable(session)
         await table.prepare()
-        yield _SqliteWriter(table)
+        yield _SqliteWriter(table, row_id)

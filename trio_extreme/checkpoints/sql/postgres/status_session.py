@@ -33,6 +33,8 @@ from trio_extreme.errors import CheckpointError
 
 _CREATION_TIME = 5.0
 """Seconds after which a transaction creates no further table. No listener can start while it lasts."""
+_LAST_CREATION_TIME = 1.0
+"""The same at a stop. The transaction has to commit before the caller's patience ends."""
 _LOCK_TIME = 1.0
 """Seconds for which one write tries to take the lock that creating a table needs. The other rows wait meanwhile."""
 _LOCK_INTERVAL = 0.1
@@ -131,25 +133,31 @@ class SharedStatusWriter:
         rows = [self._rows[each] for each in texts]
         await self._session.run_own(self._survey, rows)
         errors = {row: error for row in rows if (error := self._find_obstacle(row)) is not None}
-        errors |= await self._create_tables([row for row in rows if row not in errors and not _has_table(row)])
+        new = [row for row in rows if row not in errors and not _has_table(row)]
+        errors |= await self._create_tables(new, self._is_over)
         ready = [row for row in rows if row not in errors]
         errors |= await self._attempt(partial(self._write, texts=texts), ready, self._is_over)
         return {row.id: error for row, error in errors.items()}
 
-    async def remove(self, ids: Sequence[str]) -> None:
-        rows = [self._rows[each] for each in ids]
+    async def leave(self) -> None:
+        deadline = monotonic() + _LAST_CREATION_TIME
+        rows = list(self._rows.values())
         await self._session.run_own(self._survey, rows)
-        removable = [row for row in rows if _has_table(row) and self._find_obstacle(row) is None]
-        await self._attempt(self._remove, removable, lambda: False)
+        free = [row for row in rows if self._find_obstacle(row) is None]
+        await self._attempt(self._remove, [row for row in free if _has_table(row)], lambda: False)
+        # A release step can end before its first write, and be followed by a GRANT on these tables.
+        await self._create_tables([row for row in free if not _has_table(row)], lambda: monotonic() > deadline)
 
-    async def _create_tables(self, rows: Sequence[_Row]) -> dict[_Row, CheckpointError]:
+    async def _create_tables(
+        self, rows: Sequence[_Row], should_stop: Callable[[], bool]
+    ) -> dict[_Row, CheckpointError]:
         """Create the tables of these rows. Return an error for each row that still has none."""
         errors: dict[_Row, CheckpointError] = {}
         deadline = monotonic() + _LOCK_TIME
         while rows:
-            errors |= await self._attempt(self._create, rows, self._is_over)
+            errors |= await self._attempt(partial(self._create, should_stop=should_stop), rows, should_stop)
             rows = [row for row in rows if row not in errors and not _has_table(row)]
-            if not rows or self._is_over() or monotonic() > deadline:
+            if not rows or should_stop() or monotonic() > deadline:
                 break
             await trio.sleep(_LOCK_INTERVAL)
         for row in rows:
@@ -165,8 +173,6 @@ class SharedStatusWriter:
         if schema.is_locked or (schema.has_writers and row.has_timed_out):
             return Postponed(f"{self._describe(row)} is locked by another transaction")
         if not schema.has_statuses and not schema.checkpoints_have_key:
-            # The next survey searches the path again.
-            row.is_written = False
             return CheckpointError(f"the table {schema.name}.{TABLE_NAME} in {title} was dropped, or is being restored")
         return None
 
@@ -218,8 +224,10 @@ class SharedStatusWriter:
         for row in rows:
             name = row.wanted
             row.schema = first if name is None else found.get(name, _Schema(name))
+            # If the table is gone, the next survey searches the path again.
+            row.is_written = row.is_written and _has_table(row)
 
-    def _create(self, rows: Sequence[_Row]) -> None:
+    def _create(self, rows: Sequence[_Row], should_stop: Callable[[], bool]) -> None:
         created = []
         with tables.read_committed(self._connection):
             # `IF NOT EXISTS` fails if another session creates the same at that moment.
@@ -231,7 +239,7 @@ class SharedStatusWriter:
             for row in rows:
                 self._connection.execute(row.format(statuses.CREATE))
                 created.append(row)
-                if monotonic() > deadline or self._is_over():
+                if monotonic() > deadline or should_stop():
                     break
         for row in created:
             assert row.schema is not None
