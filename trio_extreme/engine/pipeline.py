@@ -25,7 +25,15 @@ from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.engine.requests import RequestManager
 from trio_extreme.engine.session import Session
 from trio_extreme.engine.write_order import Disorder
-from trio_extreme.errors import AppendsFailed, ConnectionLost, OperationTimedOut, OutcomeUnknown, TrioExtremeError
+from trio_extreme.errors import (
+    AccessDenied,
+    AppendsFailed,
+    ConnectionLost,
+    NotAuthenticated,
+    OperationTimedOut,
+    OutcomeUnknown,
+    TrioExtremeError,
+)
 from trio_extreme.model.settings import spelling_of
 from trio_extreme.model.values import Credentials, WriteResult
 from trio_extreme.net.waits import waiting_for
@@ -158,7 +166,10 @@ class Pipeline:
             self._error = None
 
     def _may_pass(self, error: TrioExtremeError) -> bool:
-        """Return whether a single append would wait for a leader, or get new credentials, after this error."""
+        """Return whether a single append may wait for a leader or a start, or get new credentials, after this error."""
+        if self._requests.settings.grpc and isinstance(error, AccessDenied | NotAuthenticated):
+            # Behind a proxy, a batch can reach a node that is starting. Only a single append finds that out.
+            return True
         used = self._requests.encode(self._credentials).renewable
         return isinstance(error, UNAVAILABLE) or self._current.renewal.may_help(used, error)
 

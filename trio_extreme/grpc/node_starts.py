@@ -5,7 +5,9 @@ has copied them. `ServerWatch` reports each gossip that it reads, and the sessio
 
 Rule 1: a process keeps what it has loaded, even if it loses its leader. So each instance id is judged only once.
 Rule 2: if the gossip shows which node is ours, only that node counts. Otherwise every live node does.
-Rule 3: a refusal proves nothing until `SETTLING` after the gossip in which the node first looked ready.
+Rule 3: a balancer may lead the gossip to one node, and the next call to another. So among several nodes, an accepted
+login is not enough: each has surely copied the users only when it leads or follows.
+Rule 4: a refusal proves nothing until `SETTLING` after the gossip in which the node first looked ready.
 """
 
 from __future__ import annotations
@@ -32,6 +34,7 @@ class NodeStarts:
         # By instance id, the time from which its refusals count. Infinite until it has looked ready.
         self._has_rules: dict[bytes, float] = {}
         self._has_users: dict[bytes, float] = {}
+        self._has_copied: dict[bytes, float] = {}
 
     @property
     def has_rules_since(self) -> float:
@@ -41,12 +44,13 @@ class NodeStarts:
     @property
     def has_users_since(self) -> float:
         """The same for a refused password."""
-        return max(self._has_users.values(), default=-inf)
+        return max((*self._has_users.values(), *self._has_copied.values()), default=-inf)
 
     def begin(self, members: Sequence[Member]) -> None:
         """Take the first gossip of a session. It is read before any request, with the default credentials."""
         self.note(members, is_logged_in=True)
         self._has_users = dict.fromkeys(self._has_users, -inf)
+        self._has_copied = {each: -inf if since < inf else inf for each, since in self._has_copied.items()}
 
     def note(self, members: Sequence[Member], *, is_logged_in: bool) -> None:
         """Take a gossip. Without `is_logged_in`, the server has refused the default credentials for it."""
@@ -58,6 +62,7 @@ class NodeStarts:
         started = {member.instance_id for member in ours if has_leader and member.state in _STARTED}
         self._has_rules = _update(self._has_rules, instances, started)
         self._has_users = _update(self._has_users, instances, instances if is_logged_in else ())
+        self._has_copied = _update(self._has_copied, instances if len(instances) > 1 else (), started)
 
 
 def _update(known: dict[bytes, float], instances: Collection[bytes], ready: Collection[bytes]) -> dict[bytes, float]:
