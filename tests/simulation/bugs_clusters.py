@@ -2,12 +2,14 @@
 
 from contextlib import contextmanager
 from itertools import takewhile
+from math import inf
 from unittest.mock import AsyncMock, PropertyMock, patch
 
 from trio_extreme.admin.call import Call
 from trio_extreme.engine.append_recovery import AppendRecovery
 from trio_extreme.engine.nodes import NodeSelector
 from trio_extreme.engine.pipeline import Pipeline
+from trio_extreme.grpc.node_starts import NodeStarts
 from trio_extreme.model.values import WriteResult
 
 
@@ -41,6 +43,13 @@ def load_in_doubt_sent_again():
         self._next, self._error = len(self._outcomes), None
 
     with patch.object(Pipeline, "_take_back_refused", take_back):
+        yield
+
+
+@contextmanager
+def denial_at_start_believed():
+    """The denial of a node that has not loaded its rules for access is final."""
+    with patch.object(NodeStarts, "has_rules_since", -inf):
         yield
 
 

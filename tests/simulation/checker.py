@@ -92,9 +92,9 @@ def _check_result(call: Call, reported: WriteResult, found: list[Record], oracle
 
 
 def _check_unknown_events(where: dict[bytes, list[Record]]) -> Iterator[str]:
-    """Other events are only those that the node writes itself, for deletes, groups and scavenges."""
+    """Other events are only the default ACL, and those that the node writes for deletes, groups and scavenges."""
     for records in where.values():
-        is_own = records[0].stream.startswith(("$persistent", "$scavenge"))
+        is_own = records[0].stream.startswith(("$persistent", "$scavenge", "$settings"))
         if records[0].type not in ("$metadata", "$streamDeleted") and not is_own:
             yield f"nobody appended {records}"
 

@@ -14,6 +14,7 @@ from tests.simulation.frame_checker import FrameChecker
 from tests.simulation.ledger import Ledger, summarize
 from tests.simulation.network import Network
 from tests.simulation.trace import Trace
+from tests.support.service_user import ADMIN
 from trio_extreme import (
     ANY,
     Connection,
@@ -65,6 +66,8 @@ class Client:
         self.trace = trace
         self.wire = FrameChecker(name, settings.attempt_timeout, ledger, trace)
         self.conn: Connection
+        #: The credentials for what a service may not do, or None if its own user is the admin.
+        self.as_admin = None if settings.username == ADMIN.login else ADMIN
         self._is_open = True
         #: The limits of each stream's subscriptions, in events and in bytes.
         self.bounds: dict[str, tuple[int, int]] = {}
@@ -109,12 +112,15 @@ class Client:
     async def append(self, stream: str, events: Sequence[NewEvent], expected: int = ANY) -> WriteResult:
         with self.in_time("append"):
             call = self.ledger.begin(self.name, "append", stream, expected, events)
-            return await self.ledger.record(call, self.conn.append(stream, events, expected=expected))
+            credentials = self.as_admin if stream.startswith("$$") else None
+            appending = self.conn.append(stream, events, expected=expected, credentials=credentials)
+            return await self.ledger.record(call, appending)
 
     async def delete(self, stream: str, *, hard: bool = False) -> DeleteResult:
         with self.in_time("delete"):
             call = self.ledger.begin(self.name, "hard delete" if hard else "delete", stream, ANY)
-            return await self.ledger.record(call, self.conn.delete_stream(stream, expected=ANY, hard=hard))
+            deleting = self.conn.delete_stream(stream, expected=ANY, hard=hard, credentials=self.as_admin)
+            return await self.ledger.record(call, deleting)
 
     async def ping(self) -> None:
         with self.in_time("ping"):

@@ -25,6 +25,7 @@ from tests.soak.consumers import until
 from tests.soak.ledger import Ledger
 from tests.soak.writers import SoleWriter
 from tests.support.helpers import assert_nothing_left
+from tests.support.service_user import USERS
 from trio_extreme import Connection, ConnectionLost
 from trio_extreme.client.connection import open_engine
 from trio_extreme.client.transports import transport_for
@@ -54,6 +55,7 @@ class _ClusterDay(Day):
         super().__init__(seed, "cluster")
         self.ledger = Ledger(self.trace.problem)
         self._cluster: Cluster
+        self._login = self.draw_login()
         self._size = 5 if seed % 4 == 1 else 3
         # Nodes that no client reaches, and the one that never comes back.
         self._cut_off: dict[Node, None] = {}
@@ -61,7 +63,9 @@ class _ClusterDay(Day):
 
     async def play(self) -> None:
         random = self.random_source("cluster")
-        async with open_cluster(self._size, port=None, random=random, now=wall_clock) as self._cluster:
+        users = USERS if self._login in USERS else None
+        async with open_cluster(self._size, port=None, users=users, random=random, now=wall_clock) as self._cluster:
+            await self.provision(self._cluster.master, self._login)
             async with self._connected("write") as writing, self._connected("read") as reading:
                 await self._write_and_consume(writing, reading)
                 stored = {stream: await self._read(writing, stream) for stream in STREAMS}
@@ -87,7 +91,7 @@ class _ClusterDay(Day):
             max_reconnect_delay=1,
             attempt_timeout=3,
             operation_timeout=20,
-        )
+        ).replace(username=self._login)
         engine = Engine(
             settings, self._connect, transport_for(settings), rng=self.random_source("client", of=mode), now=wall_clock
         )

@@ -23,12 +23,13 @@ from unittest.mock import patch
 import trio
 
 from tests.simulation.caused_commands import WALLETS, Workflow
-from tests.simulation.day import Day, wall_clock
+from tests.simulation.day import LOGINS, Day, wall_clock
 from tests.simulation.elections import ELECTIONS, ROUTES, DayOfElections
 from tests.simulation.stalled_commands import STALLED, StallCheck
 from tests.support.helpers import assert_nothing_left
+from tests.support.service_user import ADMIN, USERS
 from trio_extreme import ANY, Aggregates, Connection, Decision, EventTypes, StreamDeleted, TooManyConflicts
-from trio_extreme.embedded import Node, User, open_cluster
+from trio_extreme.embedded import Node, open_cluster
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.operations.base import NO_ANSWER
 
@@ -39,7 +40,7 @@ _TIMEOUT = 10
 KINDS = ("rough", "hanging", "healthy", "outage")
 """Each two seeds have the next kind of day.
 
-- rough: cuts and elections
+- rough: cuts and elections. Over gRPC, a node may also start slowly
 - hanging: the same, and a function takes minutes. Others may wait for each other through tasks that they start
 - healthy: nothing fails, and a queue of slow functions takes minutes. Nothing may be logged
 - outage: after a rough day, all nodes die while commands keep coming
@@ -107,7 +108,7 @@ class _CommandDay(DayOfElections):
         random = self.random_source("plan")
         self._is_grpc = seed % 2 == 1
         self._version = "26.1" if self._is_grpc else random.choice(("4.1.1", "23.10"))
-        self._user = random.choice(("admin", "jane"))
+        self._user = random.choice(LOGINS)
         self._failover_time = random.choice((0.3, 0.5, 1.0))
         self._elections = random.choices(ELECTIONS, k=2)
         self._latencies = {client: random.uniform(0.002, 0.02) for client in "ABC"}
@@ -141,12 +142,13 @@ class _CommandDay(DayOfElections):
                 open_cluster(
                     port=None,
                     version=self._version,
-                    users={"jane": User("changeit")},
+                    users=USERS,
                     failover_time=self._failover_time,
                     random=self.random_source("cluster"),
                     now=wall_clock,
                 )
             )
+            await self.provision(self._cluster.master, self._user)
             conns = {
                 name: await stack.enter_async_context(self._connected(name, route, operation_timeout=_TIMEOUT))
                 for name, route in self._routes.items()
@@ -198,6 +200,7 @@ class _CommandDay(DayOfElections):
                 for kind in self._elections:
                     await trio.sleep(random.uniform(0.2, 0.6))
                     await self._elect(kind, random)
+                await self._start_slowly(usual_lag=self._lag)
             await trio.sleep(0.5)
             self._is_over = True
 
@@ -255,7 +258,7 @@ class _CommandDay(DayOfElections):
         async def delete(stream: str) -> None:
             await trio.sleep(random.uniform(0, 0.15))
             with suppress(*NO_ANSWER, StreamDeleted):
-                await conn.delete_stream(stream, expected=ANY, hard=True)
+                await conn.delete_stream(stream, expected=ANY, hard=True, credentials=ADMIN)
                 deleted.add(stream)
 
         async def decide(stream: str, amounts: list[int]) -> list[Booked]:

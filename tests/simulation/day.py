@@ -12,10 +12,18 @@ from trio.testing import MockClock
 from tests.simulation.determinism import Livelock, random_source, run_deterministically
 from tests.simulation.scavenges import watching_tombstones
 from tests.simulation.trace import Trace, log_into
+from tests.support.service_user import ADMIN, SERVICE, grant_permissions
+from trio_extreme.client.connection import open_engine
+from trio_extreme.client.transports import transport_for
+from trio_extreme.embedded import Node
+from trio_extreme.engine.engine import Engine
 
 _BEFORE, _AFTER = 300, 30
 """Lines of the trace shown before the first problem and after it."""
 _WIDTH = 240
+
+LOGINS = (ADMIN.login, SERVICE.login, SERVICE.login, SERVICE.login)
+"""Most days run as a service's own user. An admin then creates groups, sets metadata and deletes."""
 
 
 def wall_clock() -> float:
@@ -49,6 +57,18 @@ class Day(ABC):
 
     def random_source(self, name: str, *, of: str = "") -> Random:
         return random_source(self.seed, name, of=of)
+
+    def draw_login(self) -> str:
+        return self.random_source("login").choice(LOGINS)
+
+    async def provision(self, node: Node, login: str) -> None:
+        """Grant the service's user its permissions on a single node or a master, unless the day runs as admin."""
+        self.trace.note("plan", f"as {login}")
+        if login == SERVICE.login:
+            random = self.random_source("provisioning")
+            engine = Engine(node.settings, node.connect, transport_for(node.settings), random, wall_clock)
+            async with open_engine(engine) as conn:
+                await grant_permissions(conn)
 
     def run(self) -> "Day":
         """Play the day. A hang or an exception is recorded as a problem."""

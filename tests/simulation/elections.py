@@ -2,8 +2,8 @@
 
 Client A has writers that pause, overlap their calls or expect numbers. The writer of client B never pauses, so a
 recovery that needs a quiet stream starves. Some days add `append_many`, `Admin`, or hard deletes and scavenges. Some
-over gRPC add atomic appends, a group on `$all`, or the faults of a proxy. These days are short, so that thousands of
-them can run.
+over gRPC add atomic appends, a group on `$all`, the faults of a proxy, or a node that starts slowly. These days are
+short, so that thousands of them can run.
 """
 
 from __future__ import annotations
@@ -17,10 +17,11 @@ from unittest.mock import patch
 import trio
 
 from tests.sessions.streams import Wrapped
-from tests.simulation.day import Day, wall_clock
+from tests.simulation.day import LOGINS, Day, wall_clock
 from tests.simulation.election_ledger import Append, ElectionLedger, stored_serials
 from tests.simulation.erasing import Eraser
 from tests.support.helpers import assert_nothing_left
+from tests.support.service_user import ADMIN, USERS
 from trio_extreme import (
     ALL,
     ANY,
@@ -28,7 +29,6 @@ from trio_extreme import (
     START,
     Admin,
     Connection,
-    Credentials,
     Filter,
     OutcomeUnknown,
     PersistentSettings,
@@ -46,13 +46,14 @@ ELECTIONS = ("resign", "resign and stay", "resign and die", "kill", "stop", "iso
 _WEIGHTS = (4, 2, 3, 1, 1, 1, 1)
 ROUTES = ("to the master", "to one address", "to a replica")
 """How client A connects: with the addresses of all nodes, with that of one node, or with `mode="read"`."""
+STARTS = ("start without a quorum", "start behind the master")
+"""How a node can start slowly. As 26.1, it denies every stream to the service's user meanwhile."""
 _UNDER_WAY = 0.1
 """The share of the failover time in which a master that resigns still takes writes."""
 _SHARED, _PAIRED = "shared", "paired"
 _RENAMED = "renamed"
 _IN_FLIGHT = 16
 """The limit for requests of the client that loads. Its batches then have four appends, so a short load has several."""
-_ADMIN = Credentials("admin", "changeit")
 _PATIENCE = 60.0
 """Seconds after the last write in which a group must have delivered everything."""
 
@@ -136,6 +137,34 @@ class DayOfElections(Day):
         await cluster.wait_for_master()
         return start
 
+    async def _start_slowly(self, *, usual_lag: float = 0.0) -> None:
+        """On half of the days over gRPC, restart the node that clients of one address use, and wait until it serves."""
+        cluster = self._cluster
+        random = self.random_source("starts")
+        if not self._is_grpc or random.random() < 0.5:
+            return
+        node = cluster.nodes[0]
+        kind = random.choice(STARTS)
+        seconds = random.uniform(0.3, 2)
+        self.counts[kind] += 1
+        self.trace.note("election", f"{kind} for {seconds:.1f} s")
+        if kind == "start without a quorum":
+            for each in cluster.nodes:
+                cluster.kill(each)
+            cluster.start(node)
+            await trio.sleep(seconds)
+            for each in cluster.nodes:
+                cluster.start(each)
+        else:
+            cluster.kill(node)
+            await cluster.wait_for_master()
+            cluster.lag(node, seconds)
+            cluster.start(node)
+            await trio.sleep(seconds)
+            cluster.lag(node, usual_lag)
+        await cluster.wait_for_master()
+        await trio.sleep(0.3)
+
 
 class _ElectionDay(DayOfElections):
     def __init__(self, seed: int) -> None:
@@ -143,7 +172,7 @@ class _ElectionDay(DayOfElections):
         random = self.random_source("plan")
         self._is_grpc = seed % 2 == 1
         self._version = "26.1" if self._is_grpc else random.choice(("4.1.1", "23.10", "23.10"))
-        self._user = random.choice(("admin", "jane"))
+        self._user = random.choice(LOGINS)
         self._failover_time = random.choice((0.3, 0.5, 1.0))
         self._is_new = random.random() < 0.1
         self._elections = random.choices(ELECTIONS, _WEIGHTS, k=random.choice((1, 1, 1, 2)))
@@ -166,7 +195,7 @@ class _ElectionDay(DayOfElections):
             open_cluster(
                 port=None,
                 version=self._version,
-                users={"jane": User("changeit"), _RENAMED: User("changeit")},
+                users=USERS | {_RENAMED: User("changeit")},
                 failover_time=self._failover_time,
                 elected=not self._is_new,
                 random=self.random_source("cluster"),
@@ -176,6 +205,7 @@ class _ElectionDay(DayOfElections):
             self._connected("B", "to the master") as second,
             self._connected("C", self._route, max_in_flight=_IN_FLIGHT) if self._has_loads else nullcontext() as third,
         ):
+            await self.provision(await self._cluster.wait_for_master(), self._user)
             for node in self._cluster.nodes:
                 node.faults.delay(0.01)
             async with self._consuming(second) if self._has_group else nullcontext():
@@ -210,6 +240,7 @@ class _ElectionDay(DayOfElections):
                     nursery.start_soon(self._act_like_a_proxy, self.random_source("proxy"))
                 random = self.random_source("elections")
                 starts = [await self._elect(kind, random) for kind in self._elections]
+                await self._start_slowly()
                 self._is_over = True
             finished.set()
         # `append_many` does not search for appends in doubt, so they would distort these figures.
@@ -239,14 +270,14 @@ class _ElectionDay(DayOfElections):
         handled: set[int] = set()
 
         async def consume() -> None:
-            async with conn.subscribe_persistent(ALL, "group", credentials=_ADMIN) as events:
+            async with conn.subscribe_persistent(ALL, "group") as events:
                 async for event in events:
                     handled.add(int(event.type))
                     await events.ack(event)
 
         self.counts["group"] += 1
         settings = PersistentSettings(start_from=START)
-        await conn.create_persistent(ALL, "group", settings, filter=Filter.by_stream(_SHARED), credentials=_ADMIN)
+        await conn.create_persistent(ALL, "group", settings, filter=Filter.by_stream(_SHARED), credentials=ADMIN)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(consume)
             yield
@@ -321,7 +352,7 @@ class _ElectionDay(DayOfElections):
 
     async def _administer(self, random: Random) -> None:
         """Read and change through an `Admin`. Nothing may fail, except that a change can be in doubt."""
-        settings = self._settings("to the master").replace(username=_ADMIN.login)
+        settings = self._settings("to the master").replace(username=ADMIN.login)
         async with open_admin(settings, connect=partial(self._connect, "admin")) as admin:
             while not self._is_over:
                 self.counts["admin"] += 1

@@ -14,6 +14,7 @@ import trio
 from tests.simulation.client import TRANSIENT_ERRORS
 from tests.simulation.scavenges import scavenge_at_random
 from tests.simulation.trace import Trace
+from tests.support.service_user import ADMIN
 from trio_extreme import ANY, NO_STREAM, Connection, InvalidTransaction, NewEvent, StreamDeleted, WrongExpectedVersion
 from trio_extreme.embedded import Node
 
@@ -51,7 +52,7 @@ class Eraser:
         self._doomed.add(stream)
         nodes = self._nodes()
         with suppress(*TRANSIENT_ERRORS, StreamDeleted):
-            await conn.delete_stream(stream, expected=ANY, hard=True)
+            await conn.delete_stream(stream, expected=ANY, hard=True, credentials=ADMIN)
             self._deleted[stream] = nodes
             self._counts["hard deletes"] += 1
 

@@ -133,7 +133,9 @@ class Worker(Workload):
     async def _ensure(self) -> None:
         while True:
             try:
-                await self.client.conn.ensure_persistent(self.stream, GROUP, self._team.settings)
+                await self.client.conn.ensure_persistent(
+                    self.stream, GROUP, self._team.settings, credentials=self.client.as_admin
+                )
             except TRANSIENT_ERRORS:
                 await trio.sleep(0.5)
             else:

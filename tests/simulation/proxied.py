@@ -1,6 +1,7 @@
 """Days behind a proxy: the client's connection stays open while the server restarts, freezes, is upgraded or restored.
 
-When 26.2 stops, it denies calls for a while, which must end nothing.
+When 26.2 stops, it denies calls for a while. So does 26.1 when it starts, and a node with a new disk refuses the
+password. None of that may end anything.
 
 A restore loses the last events of two streams. One is written all the time, and must get no event twice. The other is
 quiet, and its subscription must report that it is ahead of the server.
@@ -23,6 +24,7 @@ import trio_extreme as te
 from tests.simulation.day import Day, wall_clock
 from tests.simulation.erasing import Eraser
 from tests.support.other_servers import as_26_2
+from tests.support.service_user import ADMIN, USERS
 from trio_extreme.embedded import open_node
 from trio_extreme.engine.engine import Engine
 
@@ -48,6 +50,8 @@ class _ProxyDay(Day):
         self._followed, self._jobs, self._lost = [], set(), set()
         self._reads = self._aheads = 0
         self._is_over = False
+        self._login = self.draw_login()
+        self._disks = self.random_source("new disks")
         async with trio.open_nursery() as self._nodes:
             self._away = await self._open_node("23.10")
             self._away.faults.kill()
@@ -55,7 +59,7 @@ class _ProxyDay(Day):
             self._proxy = self._node.faults.proxy(status=self._random.choice((404, 500, 502, 503)))
             async with self._connected(self._node.connect) as direct:
                 await direct.create_persistent("jobs", "g", _GROUP)
-            async with self._connected(self._proxy.connect) as self._conn:
+            async with self._connected(self._proxy.connect, self._login) as self._conn:
                 await self._work()
                 await self._check()
             self._nodes.cancel_scope.cancel()
@@ -63,7 +67,7 @@ class _ProxyDay(Day):
     async def _open_node(self, version):
         async def serve(task_status):
             async with open_node(
-                port=None, version="26.1" if is_26_2 else version, random=random, now=wall_clock
+                port=None, version="26.1" if is_26_2 else version, users=USERS, random=random, now=wall_clock
             ) as node:
                 task_status.started(node)
                 await trio.sleep_forever()
@@ -71,13 +75,15 @@ class _ProxyDay(Day):
         random = self.random_source(f"node {next(self._serials)}")
         is_26_2 = version.startswith("26.2")
         with as_26_2(denying=random.uniform(0.01, 1)) if is_26_2 else nullcontext():
-            return await self._nodes.start(serve)
+            node = await self._nodes.start(serve)
+        await self.provision(node, self._login)
+        return node
 
     @asynccontextmanager
-    async def _connected(self, connect):
+    async def _connected(self, connect, login=ADMIN.login):
         seeded = partial(Engine, rng=self.random_source(f"client {next(self._serials)}"), now=wall_clock)
         with patch("trio_extreme.client.connection.Engine", seeded):
-            async with te.open_connection("esdb://admin:changeit@db:2113?tls=false", connect=connect) as conn:
+            async with te.open_connection(f"esdb://{login}:changeit@db:2113?tls=false", connect=connect) as conn:
                 yield conn
 
     def _events(self, number):
@@ -184,7 +190,19 @@ class _ProxyDay(Day):
             version = self._node.version if fault == "restore" else max(self._node.version, "26.1")
             await self._replace(seconds, version, is_restore=fault == "restore")
             return
+        if fault == "restart":
+            seconds += self._maybe_lose_users()
         await trio.sleep(seconds)
+
+    def _maybe_lose_users(self):
+        """Let some nodes start as with a new disk. Return for how many seconds they refuse passwords."""
+        if self._disks.random() < 0.5:
+            return 0
+        seconds = self._disks.uniform(0, 6)
+        self.trace.note("fault", f"a new disk for {seconds:.1f} s")
+        self.counts["new disk"] += 1
+        self._node.faults.starting(silent=0, refusing=seconds, groupless=0)
+        return seconds
 
     async def _replace(self, seconds, version, *, is_restore=False):
         """Lead the proxy to a new node with the events of the old one."""
@@ -203,7 +221,9 @@ class _ProxyDay(Day):
         # A server that has started remembers no ids.
         self._node.faults.restart()
         await trio.sleep(seconds)
+        refusing = self._maybe_lose_users()
         self._proxy.switch(self._node)
+        await trio.sleep(refusing)
 
     def _progress(self):
         return [*(len(self._written[stream]) for stream in _STREAMS[:3]), len(self._followed), self._reads]

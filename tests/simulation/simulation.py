@@ -60,6 +60,7 @@ from tests.simulation.scavenges import scavenge_at_random
 from tests.simulation.selection import select_workloads
 from tests.simulation.workloads import Context, Workload
 from tests.simulation.writers import LastAppend
+from tests.support.service_user import USERS
 from trio_extreme import Settings
 from trio_extreme.embedded import Node, open_node
 from trio_extreme.embedded.faults import PLAYED
@@ -90,6 +91,7 @@ class NodeDay(Day):
     def __init__(self, seed: int, kind: str) -> None:
         super().__init__(seed, kind)
         self._plan = over_grpc(seed) if kind == "grpc" else make_plan(seed)
+        self._login = self.draw_login()
         self._stalls = Stalls(self.clock)
         self._ledger = Ledger(self.trace)
         self._names = iter("ABCDEFGHIJ")
@@ -110,6 +112,7 @@ class NodeDay(Day):
 
     async def play(self) -> None:
         async with self._open_node() as self._node:
+            await self.provision(self._node, self._login)
             self._oracle = Oracle(self._node.store)
             faults = NetworkFaults(partial(self.random_source, of="weather"), self._plan.calm_at)
             self._network = Network(self._node.connect, faults, self.trace)
@@ -133,6 +136,7 @@ class NodeDay(Day):
             async with open_node(
                 port=None,
                 version=self._plan.version,
+                users=USERS if self._login in USERS else None,
                 path=stack.enter_context(file()) if self.kind == "persist" else None,
                 now=wall_clock,
                 random=self.random_source("node"),
@@ -163,7 +167,7 @@ class NodeDay(Day):
     def _client(self, settings: Settings) -> Client:
         return Client(
             next(self._names),
-            settings,
+            settings.replace(username=self._login),
             calm_at=self._plan.calm_at,
             stalls=self._stalls,
             ledger=self._ledger,

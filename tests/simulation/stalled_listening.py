@@ -16,6 +16,7 @@ from typing import Any
 import trio
 
 from tests.simulation.day import Day, wall_clock
+from tests.support.service_user import ADMIN, USERS
 from trio_extreme import (
     START,
     Connection,
@@ -129,14 +130,17 @@ class _StallsDay(Day):
 
     async def play(self) -> None:
         version = self.random_source("version").choice(list(VERSIONS))
-        async with open_node(port=None, version=version, random=self.random_source("node"), now=wall_clock) as node:
-            settings = node.settings
+        random = self.random_source("node")
+        async with open_node(port=None, version=version, users=USERS, random=random, now=wall_clock) as node:
+            settings = node.settings.replace(username=self.draw_login())
+            await self.provision(node, settings.username)
             engine = Engine(
                 settings, node.connect, transport_for(settings), rng=self.random_source("client"), now=wall_clock
             )
             async with open_engine(engine) as conn, trio.open_nursery() as nursery:
                 await self._write(conn, STORED)
-                await conn.create_persistent(JOBS, "g", PersistentSettings(start_from=START, message_timeout=600))
+                group = PersistentSettings(start_from=START, message_timeout=600)
+                await conn.create_persistent(JOBS, "g", group, credentials=ADMIN)
                 for listener in self._listeners(conn):
                     await nursery.start(listener.run)
                 nursery.start_soon(self._write, conn, EVENTS)

@@ -7,7 +7,7 @@ import pytest
 from tests.simulation import bugs_clusters
 from tests.simulation.bugs import planted
 from tests.simulation.bugs_clusters import absent_taken_for_proof
-from tests.simulation.elections import ELECTIONS, ROUTES, simulate_elections
+from tests.simulation.elections import ELECTIONS, ROUTES, STARTS, simulate_elections
 
 OVER_TCP, OVER_GRPC = range(0, 50, 2), range(1, 50, 2)
 
@@ -36,7 +36,9 @@ def test_a_few_days():
 @pytest.mark.long
 def test_two_thousand_days():
     counts = run_days(range(2000))
-    assert all(counts[name] > 100 for name in (*ELECTIONS, *ROUTES, "go_away", "reset_call", "atomic", "group"))
+    assert all(
+        counts[name] > 100 for name in (*ELECTIONS, *ROUTES, *STARTS, "go_away", "reset_call", "atomic", "group")
+    )
     assert all(counts[name] > 100 for name in ("scavenges", "hard deletes", "refused by tombstones", "transactions"))
     assert counts["unknown"] < counts["interrupted"] / 100
 
@@ -46,6 +48,18 @@ def test_two_thousand_days():
 def test_a_recovery_that_trusts_its_search_is_found_within_fifty_seeds(seeds):
     with absent_taken_for_proof():
         assert any("is stored 2 times" in problem for seed in seeds for problem in simulate_elections(seed).problems)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("start", STARTS)
+def test_believing_the_denial_of_a_starting_node_is_found_within_two_hundred_seeds(start):
+    def is_found(day):
+        return day.counts[start] and any("AccessDenied" in problem for problem in day.problems)
+
+    with bugs_clusters.denial_at_start_believed():
+        seed = next((seed for seed in range(1, 200, 2) if is_found(simulate_elections(seed))), None)
+    assert seed is not None
+    run_days([seed])
 
 
 @pytest.mark.long

@@ -1,12 +1,14 @@
 """Days behind a proxy: no subscription ends, nothing is lost or doubled, and everything flows again."""
 
 from collections import Counter
+from math import inf
 from unittest.mock import patch
 
 import pytest
 
 from tests.simulation.bugs import planted
 from tests.simulation.proxied import FAULTS, simulate_proxy
+from trio_extreme.grpc.node_starts import NodeStarts
 from trio_extreme.grpc.refusals import may_come_from_stop
 from trio_extreme.grpc.server_watch import ServerWatch
 
@@ -21,7 +23,7 @@ def test_days_behind_a_proxy(days):
         if day.problems:
             pytest.fail("\n".join(day.report()), pytrace=False)
         counts += day.counts
-    assert counts.keys() == {*FAULTS, "scavenges", "hard deletes", "refused by tombstones"}
+    assert counts.keys() == {*FAULTS, "new disk", "scavenges", "hard deletes", "refused by tombstones"}
 
 
 @pytest.mark.long
@@ -37,6 +39,11 @@ def test_believing_the_denial_of_a_stopping_server_is_found_within_twenty_seeds(
 
     with patch("trio_extreme.grpc.session.may_come_from_stop", overlook):
         assert any(simulate_proxy(seed).problems for seed in range(20))
+
+
+def test_believing_a_node_with_a_new_disk_is_found_within_twenty_seeds():
+    with patch.object(NodeStarts, "has_users_since", -inf):
+        assert any("NotAuthenticated" in problem for seed in range(20) for problem in simulate_proxy(seed).problems)
 
 
 @pytest.mark.long
