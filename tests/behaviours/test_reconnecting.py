@@ -24,6 +24,7 @@ from tests.support.answers import event_read
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.link import open_link
 from tests.support.peer import ANONYMOUS, Call, Network, Peer, open_to
+from tests.support.service_user import open_service_node
 from trio_extreme import (
     ANY,
     NO_STREAM,
@@ -44,7 +45,6 @@ from trio_extreme import (
     WrongExpectedVersion,
     open_connection,
 )
-from trio_extreme.embedded import open_node
 from trio_extreme.wire.commands import Command
 
 SILENCE = ANONYMOUS.heartbeat_interval + ANONYMOUS.heartbeat_timeout
@@ -56,6 +56,7 @@ NO_GAP = Reconnected(gap_possible=False)
 # --- calls
 
 
+@pytest.mark.service_user
 async def test_pending_calls_continue_in_the_next_session(conn, node, nursery):
     await conn.append("people", new_events(1))
     node.faults.drop_reply(count=3)
@@ -109,6 +110,7 @@ async def test_an_append_survives_a_half_open_connection(conn, node):
         assert (await conn.append("people", new_events(1))).last == 1
 
 
+@pytest.mark.service_user
 async def test_an_append_is_not_repeated_after_a_soft_delete(conn, node):
     """NO_STREAM also matches a soft-deleted stream, so it does not make a retry safe."""
     node.faults.drop_reply(Command.WRITE_EVENTS)
@@ -171,7 +173,7 @@ async def test_an_append_is_found_before_an_older_transaction(autojump_clock):
     """Its events are older than the append but were committed after it, so the search must not stop at them."""
     ago = 600.0
     async with (
-        open_node(port=None, now=lambda: time.time() - ago) as node,
+        open_service_node(port=None, now=lambda: time.time() - ago) as node,
         open_connection(node.settings, connect=node.connect) as conn,
         open_connection(node.settings, connect=node.connect) as other,
         trio.open_nursery() as nursery,
@@ -306,6 +308,7 @@ async def test_every_kind_of_subscription_resumes(conn, node):
 
 
 @pytest.mark.parametrize("graceful", [False, True])
+@pytest.mark.service_user
 async def test_subscriptions_survive_a_long_outage(graceful, conn, node, three_events):
     async with conn.subscribe("people") as events, conn.subscribe_live("people") as live:
         assert await take_until_caught_up(events) == [0, 1, 2]
@@ -319,6 +322,7 @@ async def test_subscriptions_survive_a_long_outage(graceful, conn, node, three_e
         assert await take_items(live, 3) == [3, 4, 5]
 
 
+@pytest.mark.service_user
 async def test_a_consumer_waits_while_the_server_is_down(conn, node):
     """Unlike a call, it has no deadline."""
     await conn.append("people", new_events(5))
@@ -483,6 +487,7 @@ async def test_leaving_is_quick(fault, node, nursery):
     assert_nothing_left(conn)
 
 
+@pytest.mark.service_user
 async def test_leaving_after_a_restart_does_not_wait(node):
     async with (
         open_connection(node.settings, connect=node.connect) as conn,
@@ -504,6 +509,7 @@ async def test_an_append_with_a_duplicate_id_survives_a_lost_answer(conn, node):
     assert await conn.last_number("people") == 1
 
 
+@pytest.mark.service_user
 async def test_an_append_that_was_only_refused_times_out_without_doubt(conn, node):
     async def stop_between_two_attempts():
         await trio.sleep(1.1)

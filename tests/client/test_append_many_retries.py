@@ -11,9 +11,10 @@ import trio
 from tests.client.appending import ROUND_TRIP, interleaved, stored
 from tests.support.helpers import assert_nothing_left
 from tests.support.link import open_link
+from tests.support.service_user import SERVICE, keeping_order, open_service_cluster
 from tests.support.tokens import Provider
 from trio_extreme import AppendsFailed, NewAppend, NewEvent, NotReady, Settings, open_connection
-from trio_extreme.embedded import open_cluster, open_node
+from trio_extreme.embedded import open_node
 from trio_extreme.messages import Command
 
 pytestmark = [pytest.mark.usefixtures("autojump_clock"), pytest.mark.parametrize("version", ["23.10", "26.1"])]
@@ -133,11 +134,11 @@ ELECTIONS = {
     [*((name, 1) for name in ELECTIONS), ("resign and stay", 0.05), ("resign and keep", 0.05), ("kill", 45)],
 )
 async def test_the_loop_of_the_manual_survives_an_election(version, nursery, election, failover_time):
-    async with open_cluster(port=None, version=version, failover_time=failover_time) as cluster:
+    async with open_service_cluster(port=None, version=version, failover_time=failover_time) as cluster:
         first = cluster.master
         nodes = [node.settings.web_endpoint for node in cluster.nodes]
-        settings = Settings(nodes=nodes, grpc=version == "26.1", username="admin", password="changeit")
-        async with connected(settings, cluster.connect, rate=200_000) as conn:
+        settings = Settings(nodes=nodes, grpc=version == "26.1", username=SERVICE.login, password="changeit")
+        async with connected(keeping_order(settings), cluster.connect, rate=200_000) as conn:
             has_begun = trio.Event()
             nursery.start_soon(after_event, first, "order-100", lambda: (ELECTIONS[election](cluster), has_begun.set()))
             await eval(compile(LOOP, PAGE, "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), {"conn": conn})  # noqa: S307 - our own page

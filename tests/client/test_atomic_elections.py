@@ -10,6 +10,7 @@ from random import Random
 import pytest
 import trio
 
+from tests.support.service_user import ADMIN, SERVICE, open_service_cluster
 from trio_extreme import (
     ALL,
     ANY,
@@ -26,7 +27,6 @@ from trio_extreme import (
     PersistentSettings,
     open_connection,
 )
-from trio_extreme.embedded import open_cluster
 from trio_extreme.wire.commands import Command
 
 ACCOUNTS = [f"account-{letter}" for letter in "abc"]
@@ -45,7 +45,7 @@ class Day:
 
     def connect(self):
         seeds = ",".join(f"{node.host}:{node.http_port}" for node in self.cluster.nodes)
-        return open_connection(f"esdb://admin:changeit@{seeds}?tls=false", connect=self.cluster.connect)
+        return open_connection(f"esdb://{SERVICE.login}:changeit@{seeds}?tls=false", connect=self.cluster.connect)
 
     async def transfer(self, conn):
         while not self.is_over:
@@ -88,11 +88,13 @@ class Day:
 
 
 async def run_day(seed):
-    async with open_cluster(port=None, version="26.1", random=Random(seed)) as cluster:
+    async with open_service_cluster(port=None, version="26.1", random=Random(seed)) as cluster:
         day = Day(cluster, Random(seed))
         async with day.connect() as first, day.connect() as second, trio.open_nursery() as followers:
             settings = PersistentSettings(start_from=START, message_timeout=1)
-            await first.create_persistent(ALL, "audit", settings, filter=Filter.by_stream("account-"))
+            await first.create_persistent(
+                ALL, "audit", settings, filter=Filter.by_stream("account-"), credentials=ADMIN
+            )
             followers.start_soon(day.follow_index, first)
             followers.start_soon(day.consume, second)
             async with trio.open_nursery() as nursery:

@@ -7,12 +7,13 @@ import trio
 
 from tests.sessions.steps import always_both_protocols
 from tests.support.listening import Seen, listen, running
+from tests.support.service_user import SERVICE, open_service_cluster
 from trio_extreme import ALL, Handlers, MemoryCheckpoints, NewEvent, OutcomeUnknown, Settings, open_connection
-from trio_extreme.embedded import open_cluster
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
-LOGIN = {"username": "admin", "password": "changeit"}
+LOGIN = {"username": SERVICE.login, "password": "changeit"}
+AS_SERVICE = pytest.mark.service_user
 
 
 def seeds_of(cluster):
@@ -25,7 +26,7 @@ def hits_of(node):
 
 @pytest.mark.parametrize("grpc", [False, True], ids=["tcp", "grpc"])
 async def test_the_check_of_the_leader_leaves_a_fault_to_the_next_append(grpc):
-    async with open_cluster(3, port=None, version="23.10") as cluster:
+    async with open_service_cluster(3, port=None, version="23.10") as cluster:
         leader = await cluster.wait_for_master()
         settings = Settings(nodes=seeds_of(cluster), grpc=grpc, operation_timeout=1, **LOGIN)
         async with open_connection(settings, connect=cluster.connect) as conn:
@@ -36,7 +37,10 @@ async def test_the_check_of_the_leader_leaves_a_fault_to_the_next_append(grpc):
 
 
 @always_both_protocols
-@pytest.mark.parametrize("stream", ["people", "$ce-people", ALL])
+# Only an admin may read a category that has no event yet.
+@pytest.mark.parametrize(
+    "stream", [pytest.param("people", marks=AS_SERVICE), "$ce-people", pytest.param(ALL, marks=AS_SERVICE)]
+)
 async def test_the_checks_of_paused_and_standby_listeners_leave_a_fault_too(conn, node, stream):
     options = {"checkpoints": MemoryCheckpoints(), "standby": True}
     paused = listen(conn, Seen(), stream, paused=True, **options)
@@ -65,7 +69,7 @@ async def test_an_error_of_the_programs_function_ends_neither_the_connection_nor
 
     broken = set()
     caplog.set_level("DEBUG", "trio_extreme.connection")
-    async with open_cluster(3, port=None, version="23.10") as cluster:
+    async with open_service_cluster(3, port=None, version="23.10") as cluster:
         await cluster.wait_for_master()
         settings = Settings(nodes=seeds_of(cluster), grpc=grpc, mode="replica", endpoint_map=endpoint_map, **LOGIN)
         async with open_connection(settings, connect=connect) as conn:
@@ -88,7 +92,7 @@ async def test_one_seed_that_the_programs_function_rejects_does_not_hide_the_oth
         return await cluster.connect(host, port)
 
     rejected = []
-    async with open_cluster(5, port=None, version="23.10") as cluster:
+    async with open_service_cluster(5, port=None, version="23.10") as cluster:
         leader = await cluster.wait_for_master()
         settings = Settings(nodes=seeds_of(cluster), mode="replica", **LOGIN)
         async with open_connection(settings, connect=connect) as conn:

@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from tests.support.helpers import assert_nothing_left
+from tests.support.service_user import ADMIN, SERVICE, keeping_order, open_service_cluster
 from trio_extreme import (
     NO_STREAM,
     STREAM_EXISTS,
@@ -23,7 +24,7 @@ from trio_extreme import (
     WrongExpectedVersion,
     open_connection,
 )
-from trio_extreme.embedded import User, open_cluster
+from trio_extreme.embedded import User
 from trio_extreme.engine.stale_refusals import refusal_stands
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
@@ -32,13 +33,15 @@ both_protocols = pytest.mark.parametrize("version", ["23.10", "26.1"])
 
 
 @asynccontextmanager
-async def open_at_leader(version, **options):
+async def open_at_leader(version, *, is_ordered=False, **options):
     """Yield a cluster and a connection to its leader. The stream "s" has event 0."""
-    async with open_cluster(port=None, version=version, users={"kate": User("secret")}) as cluster:
+    async with open_service_cluster(port=None, version=version, users={"kate": User("secret")}) as cluster:
         nodes = [(node.host, node.http_port) for node in cluster.nodes]
         grpc = cluster.master.settings.grpc
-        settings = Settings(nodes=nodes, grpc=grpc, username="admin", password="changeit", **options)
-        async with open_connection(settings, connect=cluster.connect) as conn:
+        settings = Settings(nodes=nodes, grpc=grpc, username=SERVICE.login, password="changeit", **options)
+        async with open_connection(
+            keeping_order(settings) if is_ordered else settings, connect=cluster.connect
+        ) as conn:
             await conn.append("s", NewEvent("Opened"))
             yield cluster, conn
             assert_nothing_left(conn)
@@ -53,7 +56,7 @@ async def depose(cluster):
         async with open_connection(leader.settings, connect=cluster.connect) as other:
             await other.append("s", NewEvent("Missed"))
             await other.append("new", NewEvent("Missed"))
-            await other.set_metadata("s", StreamMetadata(max_count=100))
+            await other.set_metadata("s", StreamMetadata(max_count=100), credentials=ADMIN)
     return former
 
 
@@ -72,8 +75,8 @@ CHANGES = {
     "exists": (lambda conn: conn.append("new", NewEvent("Next"), expected=STREAM_EXISTS), "new", 1),
     "empty-exists": (lambda conn: conn.append("new", [], expected=STREAM_EXISTS), "new", 0),
     "many": (lambda conn: conn.append_many([NewAppend("s", [NewEvent("Next")], n) for n in (1, 2)]), "s", 3),
-    "metadata": (lambda conn: conn.set_metadata("s", StreamMetadata(), expected=0), "$$s", 1),
-    "delete": (lambda conn: conn.delete_stream("s", expected=1), "$$s", 1),
+    "metadata": (lambda conn: conn.set_metadata("s", StreamMetadata(), expected=0, credentials=ADMIN), "$$s", 1),
+    "delete": (lambda conn: conn.delete_stream("s", expected=1, credentials=ADMIN), "$$s", 1),
 }
 
 
@@ -115,7 +118,7 @@ async def test_later_appends_wait_for_the_confirmation_even_if_several_may_be_un
         with pytest.raises(WrongExpectedVersion):
             await conn.append("s", NewEvent("Conflict"), expected=NO_STREAM)
 
-    async with open_at_leader(version) as (cluster, conn):
+    async with open_at_leader(version, is_ordered=True) as (cluster, conn):
         # This shows the client that the node keeps the order of appends that are under way together.
         await conn.append_many([NewAppend("s", [NewEvent("Filler")], number) for number in range(3)])
         await trio.sleep(1)
@@ -161,7 +164,7 @@ async def test_a_leader_confirms_its_rejection_of_a_commit(version):
 
 @both_protocols
 async def test_a_single_address_doubts_a_rejection_after_a_reconnect(version):
-    async with open_cluster(port=None, version=version) as cluster:
+    async with open_service_cluster(port=None, version=version) as cluster:
         settings = cluster.master.settings.replace(operation_timeout=0.3)
         async with open_connection(settings, connect=cluster.connect) as conn:
             await conn.append("s", NewEvent("Opened"))
@@ -220,8 +223,8 @@ async def test_a_leader_refuses_promptly_and_an_ordinary_conflict_costs_nothing(
 @both_protocols
 async def test_a_user_who_may_create_no_stream_gets_the_refusal_as_it_is(version):
     async with open_at_leader(version) as (_, conn):
-        await conn.set_default_acl(DefaultAcl(user_streams=Acl(write=["$admins"])))
-        await conn.set_metadata("s", StreamMetadata(acl=Acl(write=["kate"])))
+        await conn.set_default_acl(DefaultAcl(user_streams=Acl(write=["$admins"])), credentials=ADMIN)
+        await conn.set_metadata("s", StreamMetadata(acl=Acl(write=["kate"])), credentials=ADMIN)
         # In the first moment of a session, a denial may come from a node that is starting.
         await trio.sleep(0.25)
         with trio.fail_after(0.1), pytest.raises(WrongExpectedVersion):

@@ -7,8 +7,8 @@ import trio
 
 from tests.support.helpers import assert_nothing_left
 from tests.support.listening import Seen, listen, running
+from tests.support.service_user import ADMIN, SERVICE, open_service_cluster
 from trio_extreme import Acl, InvalidArgument, NewEvent, Redirected, Settings, StreamMetadata, open_connection
-from trio_extreme.embedded import User, open_cluster
 from trio_extreme.embedded.cluster.states import State
 from trio_extreme.grpc.channel import Channel
 from trio_extreme.operations.base import not_ready
@@ -37,7 +37,7 @@ class Scene:
             options |= {"host": single.host, "port": single.http_port if self._grpc else single.port}
         else:
             options["nodes"] = [(node.host, node.http_port) for node in seeds or self.cluster.nodes]
-        settings = Settings(grpc=self._grpc, **{"username": "admin", "password": "changeit"} | options)
+        settings = Settings(grpc=self._grpc, **{"username": SERVICE.login, "password": "changeit"} | options)
         return open_connection(settings, connect=self.connect)
 
     async def node_of(self, conn):
@@ -53,7 +53,7 @@ class Scene:
 @asynccontextmanager
 async def open_scene(grpc, version="23.10", **options):
     # In the recordings, a leader needs five seconds to notice a partition.
-    async with open_cluster(port=None, version=version, **{"failover_time": 5} | options) as cluster:
+    async with open_service_cluster(port=None, version=version, **{"failover_time": 5} | options) as cluster:
         yield Scene(cluster, grpc)
 
 
@@ -306,10 +306,10 @@ async def test_elections_of_five_seconds_move_no_subscriber(grpc, mode, caplog):
 
 
 async def test_a_user_who_may_not_make_the_read_is_watched_through_the_gossip():
-    async with open_scene(grpc=False, users={"kate": User("secret")}) as scene:
-        async with scene.open() as admin:
+    async with open_scene(grpc=False) as scene:
+        async with scene.open(username=ADMIN.login) as admin:
             await admin.set_metadata("trio_extreme-leader-check", StreamMetadata(acl=Acl(read=["$admins"])))
-        async with scene.open(username="kate", password="secret") as conn:
+        async with scene.open() as conn:
             scene.opened.clear()
             await trio.sleep(35)
             assert (scene.opened, conn.statistics().reconnects) == ([scene.cluster.master.http_port] * 3, 0)

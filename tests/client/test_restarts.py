@@ -7,7 +7,10 @@ import trio
 import trio.testing
 
 from tests.support.helpers import new_events
+from tests.support.service_user import ADMIN
 from trio_extreme import ANY, NO_STREAM, Filter, PersistentSettings
+
+pytestmark = pytest.mark.service_user
 
 SETTINGS = PersistentSettings(start_from=0)
 
@@ -29,14 +32,14 @@ async def transact(conn, stream):
 CALLS = {
     "append": lambda conn, _: conn.append("s", new_events(1)),
     "append to a new stream": lambda conn, new: conn.append(new, new_events(1), expected=NO_STREAM),
-    "hard delete": lambda conn, new: conn.delete_stream(new, expected=NO_STREAM, hard=True),
-    "soft delete": lambda conn, new: conn.delete_stream(new, expected=ANY),
+    "hard delete": lambda conn, new: conn.delete_stream(new, expected=NO_STREAM, hard=True, credentials=ADMIN),
+    "soft delete": lambda conn, new: conn.delete_stream(new, expected=ANY, credentials=ADMIN),
     "transaction": transact,
-    "metadata": lambda conn, new: conn.update_metadata(new, max_count=3),
-    "default rights": lambda conn, _: conn.get_default_acl(),
-    "new group": lambda conn, new: conn.create_persistent("s", new),
-    "changed group": lambda conn, _: conn.update_persistent("s", "g", SETTINGS),
-    "group as needed": lambda conn, new: conn.ensure_persistent("s", new),
+    "metadata": lambda conn, new: conn.update_metadata(new, max_count=3, credentials=ADMIN),
+    "default rights": lambda conn, _: conn.get_default_acl(credentials=ADMIN),
+    "new group": lambda conn, new: conn.create_persistent("s", new, credentials=ADMIN),
+    "changed group": lambda conn, _: conn.update_persistent("s", "g", SETTINGS, credentials=ADMIN),
+    "group as needed": lambda conn, new: conn.ensure_persistent("s", new, credentials=ADMIN),
     "consumer": lambda conn, _: enter(conn.subscribe_persistent("s", "g")),
     "event": lambda conn, _: conn.read_event("s", 0),
     "stream": lambda conn, _: read(conn.read_stream("s")),
@@ -53,7 +56,7 @@ CALLS = {
 @pytest.mark.slow
 async def test_every_call_outlasts_a_restart(node, conn):
     await conn.append("s", new_events(1))
-    await conn.create_persistent("s", "g", SETTINGS)
+    await conn.create_persistent("s", "g", SETTINGS, credentials=ADMIN)
     names = map(str, count())
 
     async def call_now_and_then(name):
@@ -77,7 +80,7 @@ async def test_every_call_outlasts_a_restart(node, conn):
 @pytest.mark.parametrize("version", ["5.0", "20.10", "23.10"])
 async def test_a_rolling_restart_stops_no_consumer(node, conn):
     """A server that stops ends the subscription, and answers acks that are under way with NotHandled."""
-    await conn.create_persistent("s", "g", SETTINGS)
+    await conn.create_persistent("s", "g", SETTINGS, credentials=ADMIN)
     await conn.append("s", new_events(60))
     node.faults.delay(0.02)
     handled = set()

@@ -10,6 +10,7 @@ import trio
 
 from tests.behaviours.consuming import next_item, take, take_items
 from tests.support.helpers import assert_nothing_left, new_events
+from tests.support.service_user import ADMIN
 from trio_extreme import (
     ANY,
     END,
@@ -40,7 +41,7 @@ from trio_extreme import (
     WrongExpectedVersion,
     open_connection,
 )
-from trio_extreme.embedded import VERSIONS, User, open_node
+from trio_extreme.embedded import VERSIONS, User
 
 JANE, OPS = Credentials("jane", "pony"), Credentials("ops", "changeit")
 TOKEN = "header.payload.signature"
@@ -49,9 +50,11 @@ pytestmark = pytest.mark.parametrize("version", VERSIONS)
 
 
 @pytest.fixture
-async def node(version, autojump_clock):
+async def node(version, autojump_clock, open_test_node):
     tokens = {TOKEN: JANE.login} if VERSIONS[version].takes_tokens else None
-    async with open_node(port=None, version=version, users={JANE.login: User(JANE.password)}, tokens=tokens) as opened:
+    async with open_test_node(
+        port=None, version=version, users={JANE.login: User(JANE.password)}, tokens=tokens
+    ) as opened:
         yield opened
 
 
@@ -162,6 +165,7 @@ async def take_one(subscription):
         await next_item(events)
 
 
+@pytest.mark.service_user
 async def test_a_catch_up_subscription_survives_a_restart(node, conn):
     await conn.append("people", new_events(3))
     async with conn.subscribe("people", page_size=2) as events, conn.subscribe("people", start=END) as late:
@@ -202,6 +206,7 @@ async def test_filtering_the_log(node, conn):
         assert await take(events, 2) == [3, 4]
 
 
+@pytest.mark.service_user
 async def test_live_subscriptions_survive_a_restart(node, conn):
     await conn.append("people", new_events(1))
     async with conn.subscribe_live("people") as events, conn.subscribe_all_live() as log:
@@ -365,8 +370,9 @@ async def test_groups_are_created_updated_and_deleted(conn, is_since):
             await verb
 
 
+@pytest.mark.service_user
 async def test_consumers_ack_retry_and_park(node, conn, version, is_since):
-    await conn.create_persistent("people", "group", GROUP)
+    await conn.create_persistent("people", "group", GROUP, credentials=ADMIN)
     await conn.append("people", new_events(4))
     # Servers report retry counts from 4.1.1 on, and leave out zeros from 22.6 on.
     first, second = (0 if version in ("4.1.1", "5.0", "20.10") else None, 1 if is_since("4.1.1") else None)
@@ -382,8 +388,8 @@ async def test_consumers_ack_retry_and_park(node, conn, version, is_since):
         node.faults.restart()
         # No checkpoint was stored yet, so acked events come again.
         assert await take_items(events, 2) == [Reconnected(gap_possible=False), 0]
-    parked = [event.number async for event in conn.read_stream("$persistentsubscription-people::group-parked")]
-    assert parked == [1]
+    parked = conn.read_stream("$persistentsubscription-people::group-parked", credentials=ADMIN)
+    assert [event.number async for event in parked] == [1]
 
 
 async def test_groups_that_change_under_their_consumers(conn, is_since):

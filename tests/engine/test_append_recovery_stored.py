@@ -5,10 +5,10 @@ import trio
 
 from tests.engine.scripting import WRITE, start
 from tests.support.helpers import assert_nothing_left, new_events
+from tests.support.service_user import ADMIN, open_service_node
 from trio_extreme import NewEvent, OutcomeUnknown, StreamMetadata, WrongExpectedVersion, open_connection
 from trio_extreme.client.connection import open_engine
 from trio_extreme.client.transports import transport_for
-from trio_extreme.embedded import open_node
 from trio_extreme.engine.engine import Engine
 
 FIRST_PAGE = 8
@@ -21,8 +21,8 @@ def version(request):
 
 
 @pytest.fixture
-async def node(version, autojump_clock):
-    async with open_node(port=None, version=version) as opened:
+async def node(version, autojump_clock, open_test_node):
+    async with open_test_node(port=None, version=version) as opened:
         yield opened
 
 
@@ -38,6 +38,7 @@ async def append_without_an_answer(nursery, node, conn, name):
     return await start(nursery, conn.append, "s", NewEvent(name))
 
 
+@pytest.mark.service_user
 async def test_two_lost_appends_are_found_with_many_events_between_them(nursery, node, conn):
     await conn.append("s", new_events(1))
     first = await append_without_an_answer(nursery, node, conn, "first")
@@ -48,6 +49,7 @@ async def test_two_lost_appends_are_found_with_many_events_between_them(nursery,
     assert await conn.last_number("s") == 202
 
 
+@pytest.mark.service_user
 async def test_a_lost_append_is_found_after_a_restore_to_a_shorter_stream(nursery, node, version):
     serving = node
 
@@ -55,7 +57,7 @@ async def test_a_lost_append_is_found_after_a_restore_to_a_shorter_stream(nurser
         return await serving.connect(host, port)
 
     async with (
-        open_node(port=None, version=version) as restored,
+        open_service_node(port=None, version=version) as restored,
         open_connection(restored.settings, connect=restored.connect) as other,
         open_connection(node.settings, connect=connect) as conn,
     ):
@@ -75,10 +77,11 @@ async def test_a_lost_append_is_found_after_a_restore_to_a_shorter_stream(nurser
         assert_nothing_left(conn)
 
 
+@pytest.mark.service_user
 async def test_a_lost_append_is_found_in_a_stream_that_is_shorter_than_its_metadata(nursery, node, conn):
     async with open_connection(node.settings, connect=node.connect) as other:
         for _ in range(3):
-            await conn.set_metadata("s", StreamMetadata())
+            await conn.set_metadata("s", StreamMetadata(), credentials=ADMIN)
         lost = await append_without_an_answer(nursery, node, conn, "lost")
         await other.append("s", new_events(FIRST_PAGE))
     node.faults.restart()
@@ -89,7 +92,7 @@ async def test_a_lost_append_is_found_in_a_stream_that_is_shorter_than_its_metad
 async def test_a_lost_append_is_found_although_the_machine_slept_before_the_next(nursery, version, autojump_clock):
     """The events between them are so much older than the second append that its search could stop there."""
     time_of_day = 1_700_000_000.0
-    async with open_node(port=None, version=version, now=lambda: time_of_day) as node:
+    async with open_service_node(port=None, version=version, now=lambda: time_of_day) as node:
         engine = Engine(node.settings, node.connect, transport_for(node.settings), now=lambda: time_of_day)
         async with open_engine(engine) as conn, open_connection(node.settings, connect=node.connect) as other:
             first = await append_without_an_answer(nursery, node, conn, "first")

@@ -8,6 +8,7 @@ from tests.engine.scripting import READ, WRITE
 from tests.support.answers import event_read, written
 from tests.support.helpers import assert_nothing_left
 from tests.support.lost import open_over
+from tests.support.service_user import ADMIN, keeping_order, open_service_cluster, open_service_node
 from trio_extreme import (
     ANY,
     NO_STREAM,
@@ -22,7 +23,7 @@ from trio_extreme import (
     Settings,
     open_connection,
 )
-from trio_extreme.embedded import open_cluster, open_node
+from trio_extreme.embedded import open_cluster
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
@@ -34,7 +35,7 @@ def version(request):
 
 @pytest.fixture
 async def cluster(version, autojump_clock):
-    async with open_cluster(port=None, version=version) as opened:
+    async with open_service_cluster(port=None, version=version) as opened:
         await opened.wait_for_master()
         yield opened
 
@@ -81,11 +82,13 @@ async def test_first_append_of_a_stream_is_written_once(cluster, conn, expected,
     assert await types(conn) == ["Opened"]
 
 
-async def test_appends_keep_their_order_through_an_election(cluster, conn):
+async def test_appends_keep_their_order_through_an_election(cluster):
     names = [str(number) for number in range(40)]
-    cluster.resign(late=60)
-    await append_in_order(conn, names, pause=0.04)
-    assert await types(conn) == names
+    async with open_connection(keeping_order(seeds(cluster)), connect=cluster.connect) as conn:
+        cluster.resign(late=60)
+        await append_in_order(conn, names, pause=0.04)
+        assert await types(conn) == names
+        assert_nothing_left(conn)
 
 
 async def test_append_that_the_next_leader_commits_is_found_just_behind_a_page(cluster, conn):
@@ -103,8 +106,8 @@ async def test_append_that_the_next_leader_commits_is_found_just_behind_a_page(c
 async def test_appends_keep_their_order_after_not_ready(version):
     names = [str(number) for number in range(20)]
     async with (
-        open_node(port=None, version=version) as node,
-        open_connection(node.settings, connect=node.connect) as conn,
+        open_service_node(port=None, version=version) as node,
+        open_connection(keeping_order(node.settings), connect=node.connect) as conn,
     ):
         node.faults.not_ready(0.6)
         await append_in_order(conn, names, pause=0.04)
@@ -152,7 +155,7 @@ async def test_single_address_of_a_follower_leads_to_the_leader(cluster):
 
 
 async def test_follower_passes_appends_on_if_the_leader_cannot_be_reached(cluster, conn):
-    settings = cluster.replicas[0].settings.replace(max_attempts=1)
+    settings = keeping_order(cluster.replicas[0].settings).replace(max_attempts=1)
     names = [str(number) for number in range(10)]
 
     async def through_load_balancer(host, port):
@@ -162,12 +165,12 @@ async def test_follower_passes_appends_on_if_the_leader_cannot_be_reached(cluste
 
     async with open_connection(settings, connect=through_load_balancer) as other:
         await append_in_order(other, names)
-        await other.update_metadata("s", max_count=100)
-        await other.delete_stream("other", expected=ANY)
+        await other.update_metadata("s", max_count=100, credentials=ADMIN)
+        await other.delete_stream("other", expected=ANY, credentials=ADMIN)
         assert not await other.keeps_order()
         assert other.statistics().reconnects == 1
         with pytest.raises(NotMaster):
-            await other.create_persistent("s", "g")
+            await other.create_persistent("s", "g", credentials=ADMIN)
     assert await types(conn) == names
 
 
@@ -183,7 +186,7 @@ def through_firewall(cluster, reachable):
 async def test_leader_that_could_not_be_reached_is_tried_again_in_the_next_session(cluster):
     follower, reachable = cluster.replicas[0], {cluster.replicas[0].settings.port}
 
-    async with open_connection(follower.settings, connect=through_firewall(cluster, reachable)) as conn:
+    async with open_connection(keeping_order(follower.settings), connect=through_firewall(cluster, reachable)) as conn:
         await conn.append("s", NewEvent("Forwarded"))
         leader = cluster.master.settings
         reachable.add(leader.port)
@@ -201,11 +204,11 @@ async def test_group_reaches_a_leader_that_was_unreachable_a_while_ago(cluster):
     async with open_connection(follower.settings, connect=through_firewall(cluster, reachable)) as conn:
         for _ in range(3):
             with pytest.raises(NotMaster):
-                await conn.create_persistent("s", "g")
+                await conn.create_persistent("s", "g", credentials=ADMIN)
         assert conn.statistics().reconnects == 1
         reachable.add(cluster.master.settings.port)
-        await trio.sleep(follower.settings.attempt_timeout)
-        await conn.create_persistent("s", "g")
+        await trio.sleep(follower.settings.attempt_timeout + 0.001)
+        await conn.create_persistent("s", "g", credentials=ADMIN)
 
 
 @pytest.mark.parametrize("version", ["26.1"])
@@ -267,12 +270,12 @@ async def test_wrong_password_fails_quickly(cluster, address):
 
 
 async def test_update_of_metadata_is_not_skipped_for_a_stale_read(cluster, conn, nursery):
-    await conn.update_metadata("s", max_count=1)
+    await conn.update_metadata("s", max_count=1, credentials=ADMIN)
     async with open_connection(seeds(cluster), connect=cluster.connect) as other:
         cluster.resign(keep=True)
         with trio.move_on_after(0.2):
-            await other.update_metadata("s", max_count=2)
-    await conn.update_metadata("s", max_count=1)
+            await other.update_metadata("s", max_count=2, credentials=ADMIN)
+    await conn.update_metadata("s", max_count=1, credentials=ADMIN)
     await cluster.wait_for_master()
     assert (await conn.get_metadata("s", require_master=True)).max_count == 1
 
@@ -300,8 +303,8 @@ async def test_read_that_another_node_answers_is_repeated_after_a_new_check_for_
 async def test_group_is_there_after_ensure_persistent(cluster, conn, moment):
     cluster.resign(keep=False)
     await trio.sleep(moment)
-    assert await conn.ensure_persistent("s", "g")
-    assert not await conn.ensure_persistent("s", "g")
+    assert await conn.ensure_persistent("s", "g", credentials=ADMIN)
+    assert not await conn.ensure_persistent("s", "g", credentials=ADMIN)
     async with conn.subscribe_persistent("s", "g"):
         assert cluster.master is not None
 

@@ -8,6 +8,7 @@ from tests.engine.scripting import READ, SEARCH, WRITE, finish, serve, start, st
 from tests.engine.test_discovery import Web, answer, gossip
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.peer import Call, Peer, encode
+from tests.support.service_user import ADMIN, SERVICE, open_service_cluster
 from trio_extreme import (
     ANY,
     NO_STREAM,
@@ -20,7 +21,6 @@ from trio_extreme import (
     Settings,
     open_connection,
 )
-from trio_extreme.embedded import open_cluster
 from trio_extreme.messages import Command
 from trio_extreme.wire import schema
 
@@ -215,7 +215,7 @@ async def test_closing_during_a_redirect_fails_pending_calls(nursery):
 
 def settings_of(cluster, **changes):
     nodes = [("127.0.0.1", node.http_port) for node in cluster.nodes]
-    return Settings(**({"nodes": nodes, "username": "admin", "password": "changeit"} | changes))
+    return Settings(**({"nodes": nodes, "username": SERVICE.login, "password": SERVICE.password} | changes))
 
 
 async def test_failover_loses_and_repeats_no_event():
@@ -226,7 +226,7 @@ async def test_failover_loses_and_repeats_no_event():
             async for event in events:
                 got.append(event.data)  # noqa: PERF401 - the loop never ends
 
-    async with open_cluster(3, port=None) as cluster:
+    async with open_service_cluster(3, port=None) as cluster:
         await cluster.wait_for_master()
         async with open_connection(settings_of(cluster), connect=cluster.connect) as conn, trio.open_nursery() as tasks:
             tasks.start_soon(consume, conn)
@@ -253,10 +253,10 @@ async def test_writers_and_consumers_leave_a_deposed_master():
                 await events.ack(event)
                 got.append(event.data)
 
-    async with open_cluster(3, port=None) as cluster:
+    async with open_service_cluster(3, port=None) as cluster:
         master = await cluster.wait_for_master()
         async with open_connection(settings_of(cluster), connect=cluster.connect) as conn, trio.open_nursery() as tasks:
-            await conn.create_persistent("orders", "workers")
+            await conn.create_persistent("orders", "workers", credentials=ADMIN)
             tasks.start_soon(work, conn)
             await conn.append("orders", new_events(3), expected=NO_STREAM)
             await trio.sleep(1)
@@ -272,7 +272,7 @@ async def test_writers_and_consumers_leave_a_deposed_master():
 
 
 async def test_persistent_commands_at_a_slave_go_to_the_master(nursery):
-    async with open_cluster(3, port=None) as cluster:
+    async with open_service_cluster(3, port=None) as cluster:
         master = await cluster.wait_for_master()
         slave = cluster.replicas[0]
 
@@ -288,7 +288,7 @@ async def test_persistent_commands_at_a_slave_go_to_the_master(nursery):
             await conn.append("orders", new_events(1))
             assert await anext(conn.changes()) == Connected(master.host, master.port)
         async with open_connection(settings, connect=connect) as conn:
-            await conn.create_persistent("orders", "workers")
+            await conn.create_persistent("orders", "workers", credentials=ADMIN)
             assert await anext(conn.changes()) == Connected(master.host, master.port)
         async with open_connection(settings, connect=connect) as conn, conn.subscribe_persistent("orders", "workers"):
             assert await anext(conn.changes()) == Connected(master.host, master.port)

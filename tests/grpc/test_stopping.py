@@ -15,7 +15,8 @@ from tests.support.grpc_nodes import KATE
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.listening import Seen, listen, running
 from tests.support.other_servers import as_26_2
-from trio_extreme.embedded import User, open_cluster, open_node
+from tests.support.service_user import ADMIN, as_admin, open_service_cluster, open_service_node
+from trio_extreme.embedded import User
 from trio_extreme.embedded.grpc.errors import access_denied, handler_failed
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("autojump_clock")]
@@ -35,21 +36,21 @@ class Counted:
 async def open_filled(seed=0, **options):
     """Yield a node with two events in the stream `s`, and a group on it."""
     users = {KATE.login: User(KATE.password)}
-    async with open_node(port=None, version="26.1", users=users, random=Random(seed), **options) as node:
+    async with open_service_node(port=None, version="26.1", users=users, random=Random(seed), **options) as node:
         async with te.open_connection(node.settings, connect=node.connect) as conn:
             await conn.append("s", new_events(2))
-            await conn.create_persistent("s", "g", FROM_START)
-            await conn.set_metadata("secret", ADMINS_ONLY)
-            await conn.create_persistent("secret", "g", FROM_START)
+            await conn.create_persistent("s", "g", FROM_START, credentials=ADMIN)
+            await conn.set_metadata("secret", ADMINS_ONLY, credentials=ADMIN)
+            await conn.create_persistent("secret", "g", FROM_START, credentials=ADMIN)
         yield node
 
 
 @asynccontextmanager
 async def connected(node, connect, **changes):
-    settings = node.settings.replace(**changes)
+    """Yield a connection of the service's user and an `Admin` of the admin, unless `changes` name another user."""
     async with (
-        te.open_connection(settings, connect=connect) as conn,
-        te.open_admin(settings, connect=http2_only(connect)) as admin,
+        te.open_connection(node.settings.replace(**changes), connect=connect) as conn,
+        te.open_admin(as_admin(node.settings).replace(**changes), connect=http2_only(connect)) as admin,
     ):
         yield conn, admin
 
@@ -116,7 +117,7 @@ async def decide(conn, _, stream="counter"):
 
 
 async def list_users(_, admin):
-    assert len(await admin.users()) == 3
+    assert len(await admin.users()) == 4
 
 
 ABOUT_A_STREAM = [
@@ -130,11 +131,11 @@ ABOUT_A_STREAM = [
     append_atomically,
     decide,
 ]
-ONLY_FOR_ADMINS = [read_filtered, subscribe_filtered, list_users]
+BEYOND_A_STREAM = [read_filtered, subscribe_filtered, list_users]
 
 
 @pytest.mark.parametrize("way", [502, pytest.param("direct", marks=slow)])
-@pytest.mark.parametrize("use", [*ABOUT_A_STREAM, *ONLY_FOR_ADMINS])
+@pytest.mark.parametrize("use", [*ABOUT_A_STREAM, *BEYOND_A_STREAM])
 async def test_a_call_that_begins_during_a_stop_waits_for_the_server(way, use):
     async with open_26_2(way) as (node, conn, admin):
         node.faults.restart(2, graceful=True)
@@ -189,7 +190,7 @@ async def test_a_listener_outlasts_the_rolling_restart_of_a_cluster():
     seen = Seen()
     with as_26_2(denying=1):
         async with (
-            open_cluster(port=None, version="26.1", random=Random(0)) as cluster,
+            open_service_cluster(port=None, version="26.1", random=Random(0)) as cluster,
             te.open_connection(cluster.nodes[0].settings, connect=cluster.connect) as conn,
             running(listen(conn, seen, "s")),
         ):
@@ -273,7 +274,7 @@ async def test_a_real_denial_arrives_in_time(version, limit):
             assert await seconds_until_denied(read_event, conn, admin, "secret") <= max(limit, 0.25)
             for use in ABOUT_A_STREAM:
                 assert await seconds_until_denied(use, conn, admin, "secret") <= limit, use
-            for use in ONLY_FOR_ADMINS:
+            for use in BEYOND_A_STREAM:
                 assert await seconds_until_denied(use, conn, admin) <= limit, use
             assert await seconds_until_denied(admin.delete_user, "ops") == 0
             assert_nothing_left(conn)
@@ -321,11 +322,11 @@ async def test_new_tokens_do_not_double_the_wait():
 @slow
 @pytest.mark.parametrize("subscribe", [te.Connection.subscribe, te.Connection.subscribe_live])
 async def test_a_right_that_is_taken_away_ends_a_subscription(subscribe):
-    async with open_26_2("direct") as (_, conn, _), subscribe(conn, "new", credentials=KATE) as events:
+    async with open_26_2("direct") as (_, conn, _), subscribe(conn, "new") as events:
         with trio.move_on_after(5):
             await anext(events)
-        await conn.set_metadata("new", ADMINS_ONLY)
-        await conn.append("new", new_events(1))
+        await conn.set_metadata("new", ADMINS_ONLY, credentials=ADMIN)
+        await conn.append("new", new_events(1), credentials=ADMIN)
         assert await seconds_until_denied(anext, events) < 2
 
 

@@ -99,6 +99,7 @@ async def test_two_events_with_one_id_are_both_parked(conn, seen):
 
 @pytest.mark.parametrize("concurrency", [1, 2])
 @always_both_protocols
+@pytest.mark.service_user
 async def test_park_waits_for_the_server(conn, node, concurrency, store):
     calls = []
 

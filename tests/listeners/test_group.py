@@ -11,6 +11,7 @@ from tests.behaviours.consuming import read_numbers
 from tests.support.helpers import new_events
 from tests.support.listening import Countdown, Seen, run_for, running
 from tests.support.server import unique
+from tests.support.service_user import ADMIN, SERVICE
 from trio_extreme import (
     ANY,
     START,
@@ -39,10 +40,12 @@ def version(request):
 
 
 @pytest.fixture
-async def conn(conn, autojump_clock):
+async def conn(conn, node, autojump_clock):
     """A connection to a node that has the jobs and their group."""
     await conn.append(unique("jobs"), new_events(JOBS))
-    await conn.create_persistent(unique("jobs"), "g", PersistentSettings(start_from=START))
+    # A real server has an admin of its own.
+    credentials = ADMIN if node.settings.username == SERVICE.login else None
+    await conn.create_persistent(unique("jobs"), "g", PersistentSettings(start_from=START), credentials=credentials)
     return conn
 
 
@@ -192,6 +195,7 @@ async def test_cancelling_acks_no_unfinished_event(conn):
     assert await remaining(conn) == list(range(2, JOBS))
 
 
+@pytest.mark.service_user
 async def test_it_waits_for_a_server_that_is_away_and_says_so(node, conn, seen):
     listener = listen(conn, seen)
     node.faults.kill(100)

@@ -122,6 +122,7 @@ async def test_a_foreign_damaged_or_held_checkpoint_is_refused(conn, store):
 
 
 @pytest.mark.parametrize("stream", ["people", ALL])
+@pytest.mark.service_user
 async def test_start_at_the_end_waits_for_the_server(conn, node, stream, seen):
     await conn.append("people", new_events(1))
     node.faults.kill()

@@ -4,12 +4,11 @@ import pytest
 import trustme
 
 from tests.proxies.running import run_haproxy, run_nginx
-from trio_extreme.embedded import open_node
 
 
 @pytest.fixture
-async def node():
-    async with open_node(version="26.1") as node:
+async def node(open_test_node):
+    async with open_test_node(version="26.1") as node:
         yield node
 
 

@@ -13,6 +13,7 @@ import pytest
 import trio
 
 from tests.support.reaper import tie_to_this_process
+from tests.support.service_user import SERVICE
 
 ROOT = Path(__file__).parents[2]
 GUIDE = (ROOT / "docs/operations/proxies.md").read_text("utf-8")
@@ -24,6 +25,7 @@ class RunningProxy:
     def __init__(self, process, port, reload_signal):
         self.port = port
         self.url = f"esdb://admin:changeit@127.0.0.1:{port}?tls=false"
+        self.service_url = f"esdb://{SERVICE.login}:{SERVICE.password}@127.0.0.1:{port}?tls=false"
         self._process = process
         self._reload_signal = reload_signal
 

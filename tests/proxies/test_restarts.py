@@ -15,6 +15,7 @@ import trio_extreme as te
 from tests.proxies.running import free_port, run_haproxy, run_nginx, run_traefik, wait_for_port
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.reaper import tie_to_this_process
+from tests.support.service_user import ADMIN, GROUP, SERVICE, grant_permissions
 
 pytestmark = pytest.mark.proxies
 
@@ -34,6 +35,12 @@ class Server:
         self._process = await trio.lowlevel.open_process(self._command, stdin=subprocess.DEVNULL)
         tie_to_this_process(self._process)
         await wait_for_port(self._process, self.port)
+
+    async def add_service_user(self):
+        url = f"esdb://{ADMIN.login}:{ADMIN.password}@127.0.0.1:{self.port}?tls=false"
+        async with te.open_admin(url) as admin, te.open_connection(url) as conn:
+            await admin.create_user(SERVICE.login, SERVICE.password, groups=[GROUP])
+            await grant_permissions(conn)
 
     async def stop(self):
         self._process.kill()
@@ -56,6 +63,7 @@ async def running_server(path):
     server = Server(path)
     await server.start()
     try:
+        await server.add_service_user()
         yield server
     finally:
         await server.stop()  # noqa: ASYNC102 - it has a shield and a limit
@@ -133,7 +141,7 @@ class Load:
 
     async def run(self, faults):
         conn = self.conn
-        await conn.create_persistent("jobs", "workers", te.PersistentSettings(start_from=te.START))
+        await conn.create_persistent("jobs", "workers", te.PersistentSettings(start_from=te.START), credentials=ADMIN)
         async with trio.open_nursery() as readers:
             await readers.start(self.follow, "stream", conn.subscribe("numbered"))
             await readers.start(self.follow, "log", conn.subscribe_all(filter=te.Filter.by_stream("bulk")))
@@ -163,7 +171,7 @@ async def test_the_server_is_killed_and_frozen_behind_a_proxy(run_proxy, rounds,
     async with (
         running_server(tmp_path / "node.db") as server,
         run_proxy(tmp_path, server.port) as proxy,
-        te.open_connection(proxy.url) as conn,
+        te.open_connection(proxy.service_url) as conn,
     ):
         # The first freeze outlasts `attempt_timeout`.
         faults = [(server.kill, 1), (server.freeze, 8)]

@@ -9,8 +9,9 @@ import trio
 
 import trio_extreme as te
 from tests.support.helpers import assert_nothing_left
+from tests.support.service_user import ADMIN
 
-pytestmark = pytest.mark.proxies
+pytestmark = [pytest.mark.proxies, pytest.mark.service_user]
 
 MIB = 1 << 20
 
@@ -66,7 +67,7 @@ class Traffic:
         for number in count():
             stream = f"gone-{number}"
             await self.conn.append(stream, te.NewEvent("happened"), expected=te.NO_STREAM)
-            await self.conn.delete_stream(stream, expected=0)
+            await self.conn.delete_stream(stream, expected=0, credentials=ADMIN)
             assert await self.conn.last_number(stream) is None
             await trio.sleep(0.02)
             if not self.goes_on:
@@ -107,7 +108,7 @@ class Traffic:
             self.reloads += 1
 
     async def run(self, proxy):
-        await self.conn.create_persistent("work", "workers", te.PersistentSettings(start_from=0))
+        await self.conn.create_persistent("work", "workers", te.PersistentSettings(start_from=0), credentials=ADMIN)
         async with trio.open_nursery() as readers:
             await readers.start(self.follow, self.conn.subscribe("orders"), self.caught_up)
             await readers.start(self.follow, self.conn.subscribe_live("notes"), self.live)
@@ -132,7 +133,7 @@ LONG = Amount(seconds=120, appended=20 * MIB, acks=100_000, reloads=12)
 
 @pytest.mark.parametrize("amount", [SHORT, pytest.param(LONG, marks=pytest.mark.long)], ids=["short", "long"])
 async def test_traffic_through_a_proxy_that_reloads(node, proxy, amount):
-    async with te.open_connection(proxy.url) as conn:
+    async with te.open_connection(proxy.service_url) as conn:
         traffic = Traffic(conn, amount)
         await traffic.run(proxy)
         assert_nothing_left(conn)

@@ -4,8 +4,8 @@ from contextlib import asynccontextmanager
 
 import trio
 
+from tests.support.service_user import open_service_cluster
 from trio_extreme import open_connection
-from trio_extreme.embedded import open_cluster
 
 
 class LoadBalancer:
@@ -31,7 +31,7 @@ class LoadBalancer:
 
 @asynccontextmanager
 async def behind_load_balancer(version):
-    async with open_cluster(3, port=None, version=version) as cluster:
+    async with open_service_cluster(3, port=None, version=version) as cluster:
         leader = await cluster.wait_for_master()
         balancer = LoadBalancer(cluster, leader)
         async with open_connection(leader.settings, connect=balancer.connect) as conn:

@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 from trio_extreme import open_connection
-from trio_extreme.embedded import User, open_node
+from trio_extreme.embedded import User
 
 
 @pytest.fixture(params=["tcp", "grpc"])
@@ -15,9 +15,9 @@ def protocol(request):
 
 
 @pytest.fixture
-async def node(protocol, autojump_clock):
+async def node(protocol, autojump_clock, open_test_node):
     version = "23.10" if protocol == "tcp" else "26.1"
-    async with open_node(port=None, version=version, users={"ann": User("secret")}) as node:
+    async with open_test_node(port=None, version=version, users={"ann": User("secret")}) as node:
         yield node
 
 

@@ -10,12 +10,12 @@ from trio.testing import wait_all_tasks_blocked
 import trio_extreme as te
 from tests.client.grpc_server import Answer, GrpcServer, answer_with
 from tests.support.helpers import assert_nothing_left, new_events
+from tests.support.service_user import ADMIN, SERVICE, as_admin, open_service_cluster, open_service_node
 from tests.transports.following import following
-from trio_extreme.embedded import open_cluster, open_node
 from trio_extreme.grpc.calls import Status
 from trio_extreme.messages import Command
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.service_user]
 
 NOTICED = te.Settings.heartbeat_interval + te.Settings.heartbeat_timeout
 STATUSES = [404, 500, 502]
@@ -41,7 +41,7 @@ async def proxied(node, status=502, **changes):
 async def other_node(events=(), version="26.1"):
     """Yield a node that has these events in the stream `people`, and a connection to it."""
     async with (
-        open_node(port=None, version=version) as node,
+        open_service_node(port=None, version=version) as node,
         te.open_connection(node.connection_string, connect=node.connect) as conn,
     ):
         await conn.append("people", events)
@@ -59,7 +59,7 @@ def numbers(seen):
 @pytest.mark.parametrize("stream", ["people", "људи"])
 async def test_subscriptions_wait_for_the_server(node, status, stream):
     async with proxied(node, status) as (_, conn):
-        await conn.create_persistent(stream, "g", te.PersistentSettings(start_from=te.START))
+        await conn.create_persistent(stream, "g", te.PersistentSettings(start_from=te.START), credentials=ADMIN)
         async with (
             following(conn.subscribe(stream)) as caught_up,
             following(conn.subscribe_all(filter=te.Filter.by_type("happened"))) as filtered,
@@ -96,7 +96,7 @@ async def test_a_delete_without_a_route_is_sent_again(node):
     async with proxied(node, 404) as (_, conn):
         await conn.append("people", new_events(1))
         node.faults.restart(down=3)
-        await conn.delete_stream("people", expected=0, hard=True)
+        await conn.delete_stream("people", expected=0, hard=True, credentials=ADMIN)
         with pytest.raises(te.StreamDeleted):
             await conn.read_event("people", 0)
 
@@ -107,7 +107,7 @@ async def test_a_delete_that_may_have_reached_the_server_stays_in_doubt(node, st
     async with proxied(node, status) as (_, conn):
         node.faults.restart(down=3)
         with pytest.raises(te.OutcomeUnknown, match=f"HTTP status {status}"):
-            await conn.delete_stream(stream, expected=0)
+            await conn.delete_stream(stream, expected=0, credentials=ADMIN)
 
 
 @pytest.mark.parametrize("status", STATUSES)
@@ -162,20 +162,20 @@ async def test_a_status_is_not_believed_if_the_route_came_back_just_after_it(nur
     missing, gossip = Answer(http_status=404), answer_with(GOSSIP)
     answers = InTurn({GOSSIP: [gossip, missing, gossip], DELETE: [missing, missing, answer_with(DELETE)]})
     async with te.open_connection(URL, connect=GrpcServer(nursery, answers).connect) as conn:
-        assert await conn.delete_stream("people", expected=0) == te.DeleteResult(None)
+        assert await conn.delete_stream("people", expected=0, credentials=ADMIN) == te.DeleteResult(None)
 
 
 async def test_a_call_that_the_check_of_the_login_refuses_is_sent_again(nursery, autojump_clock):
     refusal = Answer(status=Status.UNAVAILABLE.name, details="Server not ready")
     server = GrpcServer(nursery, InTurn({GOSSIP: [answer_with(GOSSIP)], DELETE: [refusal, answer_with(DELETE)]}))
     async with te.open_connection(URL, connect=server.connect) as conn:
-        await conn.delete_stream("people", expected=0)
+        await conn.delete_stream("people", expected=0, credentials=ADMIN)
     assert [name for name, _ in server.requests].count(DELETE) == 2
 
 
 async def test_an_idle_consumer_notices_that_its_call_is_broken(node, conn):
     """The server stays the same, so only the consumer's own call can show it."""
-    await conn.create_persistent("people", "g")
+    await conn.create_persistent("people", "g", credentials=ADMIN)
     async with proxied(node) as (_, behind), behind.subscribe_persistent("people", "g") as events:
         await trio.sleep(3)
         node.faults.kill_connections()
@@ -272,7 +272,7 @@ async def test_a_subscription_after_an_unnoticed_restart_is_not_interrupted(node
 
 async def test_the_restart_of_another_node_of_the_cluster_interrupts_nothing(autojump_clock):
     async with (
-        open_cluster(port=None, version="26.1") as cluster,
+        open_service_cluster(port=None, version="26.1") as cluster,
         proxied(await cluster.wait_for_master()) as (_, conn),
         following(conn.subscribe_live("people")) as seen,
     ):
@@ -329,15 +329,14 @@ async def test_the_server_is_watched_after_the_password_has_changed(node):
     async with (
         proxied(node) as (_, conn),
         conn.subscribe_live("people") as events,
-        te.open_admin(node.settings, connect=node.connect) as admin,
+        te.open_admin(as_admin(node.settings), connect=node.connect) as admin,
     ):
-        await admin.reset_password("admin", "another")
+        await admin.reset_password(SERVICE.login, "another")
         members = node.members
         node.members = lambda: [member._replace(instance=uuid4()) for member in members()]
         # It is opened again, and waits until the new server accepts the password.
         await trio.sleep(NOTICED + 1)
-        async with te.open_admin(node.settings.replace(password="another"), connect=node.connect) as again:
-            await again.reset_password("admin", "changeit")
+        await admin.reset_password(SERVICE.login, SERVICE.password)
         with trio.fail_after(3):
             notices = events.with_notices()
             assert [type(await anext(notices)) for _ in range(2)] == [te.StreamMissing, te.Reconnected]
@@ -353,6 +352,6 @@ async def test_a_proxy_needs_an_error_status(node, status):
 
 
 async def test_a_proxy_needs_a_node_with_grpc(autojump_clock):
-    async with open_node(port=None, version="5.0") as node:
+    async with open_service_node(port=None, version="5.0") as node:
         with pytest.raises(te.InvalidArgument, match="a proxy needs a node with gRPC"):
             node.faults.proxy()

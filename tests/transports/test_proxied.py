@@ -10,11 +10,12 @@ import trio_extreme as te
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.peer import Call
 from tests.support.proxy import open_proxy
+from tests.support.service_user import ADMIN, SERVICE
 from tests.transports.following import following
 from trio_extreme.grpc import client_connection, consuming
 from trio_extreme.grpc.subscribing import MIN_STAY
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.service_user]
 
 
 @pytest.fixture
@@ -77,7 +78,7 @@ async def test_an_append_above_the_limit_does_not_fail_a_stored_one_that_waits_f
 async def test_acks_stay_below_the_limit_for_a_body(node, conn, monkeypatch):
     """With a hundredth of the limit. tests/proxies has the real one."""
     monkeypatch.setattr(consuming, "MAX_BODY", consuming.MAX_BODY // 100)
-    await conn.create_persistent("work", "g", te.PersistentSettings(start_from=0))
+    await conn.create_persistent("work", "g", te.PersistentSettings(start_from=0), credentials=ADMIN)
     await conn.append("work", new_events(600))
     async with behind_proxy(node, max_body=(1 << 20) // 100) as (proxy, proxied):
         seen = []
@@ -92,7 +93,7 @@ async def test_acks_stay_below_the_limit_for_a_body(node, conn, monkeypatch):
 
 async def test_a_busy_consumer_whose_call_is_full_takes_no_more_events_until_it_has_another(node, conn, monkeypatch):
     monkeypatch.setattr(consuming, "MAX_BODY", 1000)
-    await conn.create_persistent("work", "g", te.PersistentSettings(start_from=0))
+    await conn.create_persistent("work", "g", te.PersistentSettings(start_from=0), credentials=ADMIN)
     await conn.append("work", new_events(60))
     async with (
         behind_proxy(node, max_body=1000) as (proxy, proxied),
@@ -117,7 +118,7 @@ async def test_calls_and_subscriptions_outlast_the_limit_for_calls_on_a_connecti
         async def work():
             for number in streams:
                 assert (await proxied.read_event(f"s{number}", 0)).number == 0
-                await proxied.delete_stream(f"s{number}", expected=0)
+                await proxied.delete_stream(f"s{number}", expected=0, credentials=ADMIN)
                 await proxied.append("live", new_events(1))
 
         async with trio.open_nursery() as nursery:
@@ -128,7 +129,7 @@ async def test_calls_and_subscriptions_outlast_the_limit_for_calls_on_a_connecti
 
 async def test_a_reload_disturbs_nothing_and_frees_the_old_connection(node):
     async with behind_proxy(node) as (proxy, conn):
-        await conn.create_persistent("people", "g")
+        await conn.create_persistent("people", "g", credentials=ADMIN)
         async with (
             following(conn.subscribe("people")) as caught_up,
             following(conn.subscribe_live("people")) as live,
@@ -147,7 +148,7 @@ async def test_a_reload_disturbs_nothing_and_frees_the_old_connection(node):
 
 
 async def test_a_slow_consumer_leaves_a_reloaded_proxy_after_its_acks_and_gets_no_event_twice(node, conn):
-    await conn.create_persistent("people", "g")
+    await conn.create_persistent("people", "g", credentials=ADMIN)
     await conn.append("people", new_events(3))
     async with behind_proxy(node) as (proxy, proxied), proxied.subscribe_persistent("people", "g") as group:
         held = [await anext(group) for _ in range(3)]
@@ -175,7 +176,7 @@ async def test_the_timeout_of_quiet_calls_disturbs_no_other(node, conn):
 
 async def test_a_consumer_of_a_quiet_group_outlasts_many_timeouts(node):
     async with behind_proxy(node, timeout=3) as (_, conn):
-        await conn.create_persistent("people", "g")
+        await conn.create_persistent("people", "g", credentials=ADMIN)
         async with conn.subscribe_persistent("people", "g") as group, following(conn.subscribe("people")) as seen:
             await trio.sleep(45)
             await conn.append("people", new_events(1))
@@ -191,13 +192,13 @@ async def test_a_proxy_without_a_server_is_named(node):
 
 
 async def test_discovery_and_admin_need_no_http1(node):
-    settings = te.Settings.from_url("esdb+discover://admin:changeit@127.0.0.1:2113?tls=false")
+    settings = te.Settings.from_url(f"esdb+discover://{SERVICE.login}:changeit@127.0.0.1:2113?tls=false")
     async with (
         open_proxy(node.connect) as proxy,
         te.open_connection(settings, connect=proxy.connect) as conn,
         te.open_admin(settings, connect=proxy.connect) as admin,
     ):
-        await conn.create_persistent("people", "g")
+        await conn.create_persistent("people", "g", credentials=ADMIN)
         assert (await admin.group("people", "g")).parked == 0
 
 
@@ -248,7 +249,7 @@ async def test_a_live_subscription_has_no_gap_however_often_its_next_call_crosse
 
 
 async def test_a_consumer_is_told_if_its_call_is_reset_while_it_holds_events(node, conn):
-    await conn.create_persistent("people", "g")
+    await conn.create_persistent("people", "g", credentials=ADMIN)
     async with following(conn.subscribe_persistent("people", "g")) as seen:
         await conn.append("people", new_events(1))
         await trio.sleep(2)
@@ -284,7 +285,7 @@ async def test_a_delete_that_crosses_a_goaway_is_sent_again(node, conn):
     await conn.append("people", new_events(1))
     with node.faults.delay(0.1):
         node.faults.go_away()
-        await conn.delete_stream("people", expected=0, hard=True)
+        await conn.delete_stream("people", expected=0, hard=True, credentials=ADMIN)
     assert conn.statistics().reconnects == 0
 
 

@@ -7,8 +7,8 @@ import trio
 
 from tests.support.proxy import open_proxy
 from tests.support.scavenged import before_reads, typed
+from tests.support.service_user import open_service_node
 from trio_extreme import Filter, OperationTimedOut, open_connection
-from trio_extreme.embedded import open_node
 
 pytestmark = pytest.mark.slow
 
@@ -22,7 +22,10 @@ async def searching(seconds, *, cut_after, version="26.1", **changes):
     async def search(options):
         await trio.sleep(seconds[0] if options.HasField("filter") and options.HasField("count") else 0)
 
-    async with open_node(port=None, version=version) as node, open_proxy(node.connect, timeout=cut_after) as proxy:
+    async with (
+        open_service_node(port=None, version=version) as node,
+        open_proxy(node.connect, timeout=cut_after) as proxy,
+    ):
         settings = node.settings.replace(grpc=True, port=node.http_port, **changes)
         async with open_connection(settings, connect=proxy.connect) as conn:
             await conn.append("s", typed("nxn"))

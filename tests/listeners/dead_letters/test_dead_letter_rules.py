@@ -337,6 +337,7 @@ async def test_a_stop_while_the_event_of_an_entry_is_read_keeps_the_entry(bank, 
     assert (await entries_of(listener), trio.current_time() < 10) == ([(A, 0, "NameError")], True)
 
 
+@pytest.mark.service_user
 async def test_a_handler_that_fails_while_the_server_is_away_has_failed(bank, node):
     async def handle(event, db):
         node.faults.restart(down=60)

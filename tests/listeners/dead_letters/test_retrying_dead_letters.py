@@ -10,6 +10,7 @@ import trio
 from tests.listeners.dead_letters.bank import TABLE, entries_of
 from tests.listeners.dead_letters.retrying import A, B, C, bad_deploy, bank, bank_on, fail, slowly, turns, version
 from tests.support.listening import Seen, listen, logged, run_for, running
+from tests.support.service_user import ADMIN, SERVICE, open_service_cluster
 from trio_extreme import (
     ALL,
     ANY,
@@ -33,7 +34,7 @@ from trio_extreme import (
     run_listeners,
 )
 from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable
-from trio_extreme.embedded import User, open_cluster, open_node
+from trio_extreme.embedded import User, open_node
 from trio_extreme.listeners.dead_letters import monitor
 
 __all__ = ["bank", "version"]
@@ -71,6 +72,7 @@ async def test_after_a_start_retries_that_succeed_go_before_new_events(bank):
 
 
 @pytest.mark.parametrize("seconds", [0.5, 100])
+@pytest.mark.service_user
 async def test_an_outage_of_the_server_lets_nothing_overtake_them(bank, node, seconds, caplog):
     async def handle(event, db):
         await bank.book(event, db)
@@ -218,6 +220,7 @@ async def test_a_failed_retry_is_followed_by_a_full_break_after_others_have_succ
     assert (turns(bank), round(second[0] - first[0])) == (["a0"], 4)
 
 
+@pytest.mark.service_user
 async def test_while_the_server_is_away_a_key_that_has_failed_is_not_retried(bank, node, caplog):
     bank.bad = {(A, 0)}
     await bank.write("a", rounds=1)
@@ -249,18 +252,18 @@ async def test_a_moment_on_an_empty_server_loses_no_entry(bank, path, version, s
 
 
 HIDING = {
-    "tombstone": lambda conn: conn.delete_stream(A, expected=ANY, hard=True),
-    "soft delete": lambda conn: conn.delete_stream(A, expected=ANY),
-    "truncation": lambda conn: conn.set_metadata(A, StreamMetadata(truncate_before=1)),
+    "tombstone": lambda conn: conn.delete_stream(A, expected=ANY, hard=True, credentials=ADMIN),
+    "soft delete": lambda conn: conn.delete_stream(A, expected=ANY, credentials=ADMIN),
+    "truncation": lambda conn: conn.set_metadata(A, StreamMetadata(truncate_before=1), credentials=ADMIN),
 }
 
 
 @pytest.mark.parametrize("version", ["23.10"])
 @pytest.mark.parametrize("hiding", HIDING)
 async def test_a_follower_confirms_that_an_event_is_gone(path, version, hiding, autojump_clock):
-    async with open_cluster(port=None, version=version) as cluster:
+    async with open_service_cluster(port=None, version=version) as cluster:
         seeds = [(node.host, node.http_port) for node in cluster.nodes]
-        settings = Settings(nodes=seeds, username="admin", password="changeit", mode="read")
+        settings = Settings(nodes=seeds, username=SERVICE.login, password="changeit", mode="read")
         async with open_connection(settings, connect=cluster.connect) as conn:
             bank = bank_on(conn, path)
             await bank.write("ab", rounds=1)

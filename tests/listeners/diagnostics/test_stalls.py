@@ -10,6 +10,7 @@ import trio
 from tests.sessions.steps import TCP, always_both_protocols
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, run_for, running
+from tests.support.service_user import ADMIN
 from trio_extreme import (
     ALL,
     END,
@@ -53,7 +54,8 @@ async def charge(event):
 
 async def make(conn, kind, handle, **options):
     if kind == "group":
-        await conn.create_persistent("people", "g", PersistentSettings(start_from=START, message_timeout=600))
+        settings = PersistentSettings(start_from=START, message_timeout=600)
+        await conn.create_persistent("people", "g", settings, credentials=ADMIN)
         return GroupListener(conn, "people", "g", handle, **options)
     if kind == "fanout":
         return FanoutListener(conn, "people", handle)
@@ -318,8 +320,9 @@ async def test_a_cause_that_differs_each_time_does_not_flood_the_log(conn, logge
 # --- the server
 
 
+@pytest.mark.service_user
 async def test_a_server_that_does_not_answer_is_named(conn, node, logged, seen):
-    await conn.create_persistent("people", "g")
+    await conn.create_persistent("people", "g", credentials=ADMIN)
     listeners = listen(conn, seen), listen(conn, seen, name="new", start=END), GroupListener(conn, "people", "g", seen)
     node.faults.kill()
     async with trio.open_nursery() as nursery:
@@ -342,6 +345,7 @@ async def test_a_server_that_is_back_but_never_ready_is_logged(conn, node, caplo
 
 
 @pytest.mark.parametrize("kind", ["plain", "group"])
+@pytest.mark.service_user
 async def test_parking_without_a_server_is_named(conn, node, logged, kind):
     async def handle(event):
         node.faults.kill()

@@ -323,6 +323,7 @@ async def test_it_works_with_a_store_of_the_user(conn, path):
 
 @always_both_protocols
 @pytest.mark.parametrize("stream", ["people", ALL])
+@pytest.mark.service_user
 async def test_it_waits_for_a_server_that_is_down(conn, node, make, stream):
     options = {"filter": Filter.by_stream("people")} if stream == ALL else {}
     await fill(conn, make(stream, **options))

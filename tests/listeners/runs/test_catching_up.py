@@ -104,6 +104,7 @@ async def test_a_long_build_logs_its_progress_every_ten_seconds(conn, role, capl
     assert numbers == [[10, 2, 11], [20, 6, 11], [30, 9, 11]]
 
 
+@pytest.mark.service_user
 async def test_it_outlasts_an_outage_of_the_server(conn, node, caplog):
     caplog.set_level(logging.INFO, "trio_extreme.listeners")
     seen = Seen(seconds=lambda _: 1)

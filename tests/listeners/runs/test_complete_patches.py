@@ -13,6 +13,7 @@ from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
 from tests.support.load_balancer import behind_load_balancer
 from tests.support.postgres import query
+from tests.support.service_user import ADMIN
 from trio_extreme import (
     ALL,
     CheckpointError,
@@ -25,7 +26,7 @@ from trio_extreme import (
     StreamMetadata,
     open_connection,
 )
-from trio_extreme.embedded import open_cluster, open_node
+from trio_extreme.embedded import open_cluster
 
 SECOND = timedelta(seconds=1)
 
@@ -33,9 +34,9 @@ both_kinds = pytest.mark.parametrize("atomic", [False, True])
 
 
 @pytest.fixture
-async def node(version, autojump_clock):
+async def node(version, autojump_clock, open_test_node):
     """A node whose events expire by the mock clock."""
-    async with open_node(port=None, version=version, now=lambda: 1e9 + trio.current_time()) as opened:
+    async with open_test_node(port=None, version=version, now=lambda: 1e9 + trio.current_time()) as opened:
         yield opened
 
 
@@ -96,7 +97,7 @@ async def test_a_patch_that_begins_on_a_lagging_follower_calls_no_handler(autoju
 async def test_a_patch_waits_for_a_follower_that_has_only_seen_the_deletion(autojump_clock, version, seen):
     async with behind_load_balancer(version) as (conn, balancer), running(listener := listen(conn, Seen())) as nursery:
         await conn.append("people", new_events(2))
-        await conn.delete_stream("people", expected=1)
+        await conn.delete_stream("people", expected=1, credentials=ADMIN)
         await balancer.lag(500)
         await listener.reached(await conn.append("people", new_events(2)))
         balancer.switch()
@@ -181,6 +182,7 @@ async def test_a_listener_whose_start_lies_in_the_future_can_be_patched(conn, se
 
 
 @always_both_protocols
+@pytest.mark.service_user
 async def test_a_patch_that_has_its_last_event_does_not_need_the_server(conn, node, path):
     async def patch(event, db):
         await model.insert(event, db)

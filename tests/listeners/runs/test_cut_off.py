@@ -10,10 +10,10 @@ from tests.listeners.partitions.partitioned import owned
 from tests.sessions.steps import GRPC, TCP
 from tests.support.helpers import new_events
 from tests.support.listening import listen, running
+from tests.support.service_user import open_service_node
 from trio_extreme import ListenerState, open_connection
-from trio_extreme.embedded import open_node
 
-pytestmark = pytest.mark.postgres
+pytestmark = [pytest.mark.postgres, pytest.mark.service_user]
 
 kinds = pytest.mark.parametrize(
     "options", [{"standby": True}, {"partitions": 4, "key": lambda event: event.number}], ids=["standby", "partitions"]
@@ -22,7 +22,7 @@ kinds = pytest.mark.parametrize(
 
 @pytest.fixture(params=[TCP, GRPC])
 async def node(request):
-    async with open_node(port=None, version=request.param) as opened:
+    async with open_service_node(port=None, version=request.param) as opened:
         yield opened
 
 

@@ -11,6 +11,7 @@ from tests.support.helpers import new_events
 from tests.support.indexes import connect, follow, open_with_tcp
 from tests.support.listening import Seen, listen, run_for
 from tests.support.scavenged import before_reads
+from tests.support.service_user import open_service_cluster
 from trio_extreme import (
     ALL,
     Checkpoint,
@@ -23,7 +24,7 @@ from trio_extreme import (
     open_connection,
     run_listeners,
 )
-from trio_extreme.embedded import User, open_cluster, open_node
+from trio_extreme.embedded import User, open_node
 from trio_extreme.grpc.calls import CallFailed, Status
 from trio_extreme.operations.filtering import CHECKPOINT_INTERVAL
 from trio_extreme.testing import serve_event_store
@@ -191,7 +192,7 @@ def test_a_read_model_moves_to_grpc_on_the_same_server_but_not_on_a_new_one(face
 @pytest.mark.parametrize("grpc", [False, True])
 @pytest.mark.parametrize("delay", [0, 0.3, 0.6, 0.9, 1.2])
 async def test_a_start_at_one_address_waits_for_the_election(autojump_clock, grpc, delay, store, seen):
-    async with open_cluster(3, port=None, version="23.10") as cluster:
+    async with open_service_cluster(3, port=None, version="23.10") as cluster:
         leader = await cluster.wait_for_master()
         node = cluster.replicas[0]
         cluster.lag(node, 2)

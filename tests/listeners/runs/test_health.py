@@ -11,7 +11,6 @@ from tests.sessions.steps import always_both_protocols
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
 from trio_extreme import ALL, Filter, ListenerState, MemoryCheckpoints, Skip
-from trio_extreme.embedded import open_node
 from trio_extreme.telemetry import observe
 
 AN_HOUR = 3600
@@ -24,15 +23,16 @@ def age():
 
 
 @pytest.fixture
-async def node(version, autojump_clock, age):
+async def node(version, autojump_clock, age, open_test_node):
     def now():
         return time.time() - age[0]
 
-    async with open_node(port=None, version=version, now=now) as opened:
+    async with open_test_node(port=None, version=version, now=now) as opened:
         yield opened
 
 
 @always_both_protocols
+@pytest.mark.service_user
 async def test_a_listener_is_offline_while_its_server_is(conn, node, seen):
     store = MemoryCheckpoints()
     working, waiting = (listen(conn, seen, checkpoints=store, standby=True) for _ in range(2))
@@ -52,6 +52,7 @@ async def test_a_listener_is_offline_while_its_server_is(conn, node, seen):
 @always_both_protocols
 @pytest.mark.parametrize("stream", ["people", ALL])
 @pytest.mark.parametrize("halt", ["server lost", "paused"])
+@pytest.mark.service_user
 async def test_an_old_event_that_is_handled_is_no_lag(conn, node, seen, age, *, stream, halt):
     listener = listen(conn, seen, stream, filter=Filter.by_stream("people") if stream == ALL else None)
     age[0] = AN_HOUR

@@ -11,6 +11,7 @@ import trio
 import trio.testing
 
 from tests.simulation.determinism import run_deterministically
+from tests.support.service_user import SERVICE, open_service_cluster, open_service_node
 from trio_extreme import (
     ALL,
     CheckpointError,
@@ -22,7 +23,6 @@ from trio_extreme import (
     TrioExtremeError,
     open_connection,
 )
-from trio_extreme.embedded import open_cluster, open_node
 
 KEPT = 4
 NEW = 12
@@ -51,7 +51,7 @@ class Case(NamedTuple):
 
 def settings_of(case, nodes, route):
     grpc = case.protocol == "grpc"
-    common = {"username": "admin", "password": "changeit", "grpc": grpc, "tls": False, "opening_timeout": 300}
+    common = {"username": SERVICE.login, "password": "changeit", "grpc": grpc, "tls": False, "opening_timeout": 300}
     mode = "read" if route in ("seeds-follower", "address-follower-read") else "write"
     if route.startswith("seeds"):
         return Settings(nodes=[("127.0.0.1", node.http_port) for node in nodes], mode=mode, **common)
@@ -62,9 +62,9 @@ def settings_of(case, nodes, route):
 async def open_servers(stack, case):
     options = {"port": None, "version": case.version, "random": Random(case.seed)}
     if case.route == "node":
-        node = await stack.enter_async_context(open_node(**options))
+        node = await stack.enter_async_context(open_service_node(**options))
         return node, [node]
-    cluster = await stack.enter_async_context(open_cluster(3, failover_time=case.leaderless, **options))
+    cluster = await stack.enter_async_context(open_service_cluster(3, failover_time=case.leaderless, **options))
     cluster.resign(successor=cluster.nodes[0])
     await cluster.wait_for_master()
     return cluster, cluster.nodes

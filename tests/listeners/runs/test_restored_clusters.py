@@ -14,6 +14,7 @@ from tests.listeners.runs.restoring import AHEAD, OVERTAKEN, alarms, open_server
 from tests.support.database_clock import jumping_between_statements
 from tests.support.helpers import new_events
 from tests.support.listening import listen, run_for, running
+from tests.support.service_user import SERVICE, open_service_cluster
 from trio_extreme import (
     ALL,
     CheckpointBeyondEnd,
@@ -28,7 +29,6 @@ from trio_extreme import (
     open_connection,
     run_listeners,
 )
-from trio_extreme.embedded import open_cluster
 
 LOG = {"stream": ALL}
 FILTERED = {"stream": ALL, "filter": Filter.by_stream("people")}
@@ -64,7 +64,7 @@ class Scene:
         return node.http_port if self.grpc else node.port
 
     def settings_of(self, node, **changes):
-        options = {"username": "admin", "password": "changeit", "grpc": self.grpc, "tls": False, **changes}
+        options = {"username": SERVICE.login, "password": "changeit", "grpc": self.grpc, "tls": False, **changes}
         if options.pop("seeds", False):
             return Settings(nodes=[("127.0.0.1", each.http_port) for each in self.cluster.nodes], **options)
         return Settings(host="127.0.0.1", port=self.port_of(node), http_port=node.http_port, **options)
@@ -103,7 +103,7 @@ def grpc(request):
 
 @pytest.fixture
 async def scene(grpc, autojump_clock):
-    async with open_cluster(3, port=None, version="23.10") as cluster:
+    async with open_service_cluster(3, port=None, version="23.10") as cluster:
         scene = Scene(cluster, grpc)
         await scene.append(4)
         await trio.sleep(1)
@@ -196,7 +196,7 @@ async def test_the_furthest_partition_counts_on_a_follower(scene, dsn, is_lost, 
     model = PostgresModel(dsn)
     autojump_clock.autojump_threshold = inf
     async with jumping_between_statements(autojump_clock, monkeypatch):
-        async with open_cluster(3, port=None, version="23.10") as original:
+        async with open_service_cluster(3, port=None, version="23.10") as original:
             before = Scene(original, scene.grpc)
             await before.append(6)
             async with before.open() as conn, running(replica(conn, handle_one_partition)):
@@ -229,7 +229,7 @@ async def test_a_listener_on_a_follower_raises_in_each_api(face, grpc, store):
                 await face.do(listener.run())
 
     await store.store("people", LOST["people"])
-    async with open_cluster(3, version="23.10") as cluster:
+    async with open_service_cluster(3, version="23.10") as cluster:
         scene = Scene(cluster, grpc)
         await scene.append(4)
         await trio.to_thread.run_sync(face.run, main())

@@ -458,6 +458,7 @@ async def test_a_scavenged_position_is_read_once_and_causes_no_alarm(conn, node,
 
 @with_indexes
 @pytest.mark.parametrize(("offset", "problem"), [(0, None), (7, OTHER_LOG)])
+@pytest.mark.service_user
 async def test_the_check_outlasts_an_outage_and_allows_a_pause(conn, node, store, offset, problem):
     async def fail(read):
         if is_check(read) and not has_failed.is_set():

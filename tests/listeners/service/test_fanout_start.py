@@ -5,6 +5,7 @@ import asyncio
 import pytest
 import trio
 
+from tests.support.service_user import ADMIN
 from trio_extreme import (
     ALL,
     STOP,
@@ -19,6 +20,8 @@ from trio_extreme import (
     open_connection,
     run_listeners,
 )
+
+pytestmark = pytest.mark.service_user
 
 
 @pytest.fixture(params=["20.10", "26.1"])
@@ -64,7 +67,7 @@ async def test_start_timeout_limits_the_wait_and_a_later_direct_run_does_not_wai
 
 async def test_a_permanent_error_after_the_restart_is_raised(node, conn):
     await conn.append("parcels", NewEvent("Old"))
-    await conn.delete_stream("parcels", expected=0, hard=True)
+    await conn.delete_stream("parcels", expected=0, hard=True, credentials=ADMIN)
     node.faults.restart(down=40)
     with pytest.raises(StreamDeleted):
         async with run_listeners(FanoutListener(conn, "parcels", stop), start_timeout=100):

@@ -12,6 +12,7 @@ import trio
 from tests.checkpoints.models import SqliteModel
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
+from tests.support.service_user import ADMIN
 from trio_extreme import (
     ALL,
     START,
@@ -54,7 +55,8 @@ def warnings(caplog):
 
 
 async def group_of(conn, handle, **options):
-    await conn.create_persistent("people", "mail", PersistentSettings(start_from=START, message_timeout=600))
+    settings = PersistentSettings(start_from=START, message_timeout=600)
+    await conn.create_persistent("people", "mail", settings, credentials=ADMIN)
     return GroupListener(conn, "people", "mail", handle, **options)
 
 
@@ -111,6 +113,7 @@ async def test_any_end_of_the_block_is_graceful(conn, how):
     assert mailer.finished == [0, 1]
 
 
+@pytest.mark.service_user
 async def test_idle_waiting_paused_and_offline_listeners_stop_at_once(conn, node, caplog):
     store = MemoryCheckpoints()
     async with running(listen(conn, Seen(), checkpoints=store, standby=True)):
