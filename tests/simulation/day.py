@@ -4,7 +4,9 @@ import traceback
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Iterator
+from functools import partial
 from random import Random
+from unittest.mock import patch
 
 import trio
 from trio.testing import MockClock
@@ -67,8 +69,9 @@ class Day(ABC):
         if login == SERVICE.login:
             random = self.random_source("provisioning")
             engine = Engine(node.settings, node.connect, transport_for(node.settings), random, wall_clock)
-            async with open_engine(engine) as conn:
-                await grant_permissions(conn)
+            with patch("trio_extreme.model.events._new_id", partial(random.randbytes, 16)):
+                async with open_engine(engine) as conn:
+                    await grant_permissions(conn)
 
     def run(self) -> "Day":
         """Play the day. A hang or an exception is recorded as a problem."""
