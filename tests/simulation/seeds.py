@@ -33,7 +33,7 @@ FOUND_BY = {
     "acked_by_the_targets_id": 11,
     "acked_with_the_groups_name": 0,
     "acks_lost_on_leaving": 87,
-    "acked_over_the_next_session": 202,
+    "acked_over_the_next_session": 67,
     "limiter_leaks_with_each_reconnect": 0,
     "join_cancelled_before_its_answer": 0,
     "late_confirmation_ignored": 4,
@@ -69,16 +69,16 @@ FOUND_BY = {
     "gap_reported_only_once": 100003,
     "deaf_after_reconnect": 0,
     "resent_with_new_ids": 0,
-    "any_resent_without_looking": 8,
+    "any_resent_without_looking": 11,
     "no_stream_taken_for_a_number": 43,
     "committed_after_an_error": 0,
     "committed_in_doubt": 23,
     "any_commit_sent_again": 8,
-    "written_to_a_transaction_twice": 37,
+    "written_to_a_transaction_twice": 104,
     "sent_for_the_cancelled": 0,
     "doubt_forgotten": 0,
 }
 """The seed that finds each planted bug."""
 
-COVERING_DAYS = {"": [0, 53, 60, 78], "grpc": [0, 8, 16, 74]}
+COVERING_DAYS = {"": [0, 53, 60, 78], "grpc": [0, 16, 18, 74]}
 """For each kind of day, seeds that have all its situations together."""
