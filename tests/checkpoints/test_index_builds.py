@@ -15,7 +15,7 @@ from tests.checkpoints.test_database_setups import database
 from tests.checkpoints.test_restarts_with_partitions import POOLED
 from tests.checkpoints.test_versions_in_django import django
 from tests.support.postgres import query
-from trio_extreme import DeadLetter, ReadModelVersion
+from trio_extreme import DeadLetter, PostgresCheckpoints, ReadModelVersion
 from trio_extreme.checkpoints.django import DjangoCheckpoints
 from trio_extreme.checkpoints.sql.postgres.locks import lock_key
 from trio_extreme.checkpoints.sql.postgres.setup import tables_to_lock
@@ -219,6 +219,16 @@ def test_a_hardened_database_needs_no_further_grant(database, start, shop, drive
     # The three partitions without an event move together.
     moved = "SELECT FROM trio_extreme_checkpoints WHERE name LIKE 'people%' AND checkpoint LIKE '%: 0@people'"
     replica.until(lambda: len(database.query(moved)) == 4)
+
+
+@pytest.mark.parametrize(
+    "revoked",
+    ["pg_locks", "pg_stat_activity", "pg_database", "FUNCTION pg_lock_status", "FUNCTION pg_stat_get_activity"],
+)
+async def test_a_role_that_cannot_look_for_builds_still_loads_a_checkpoint(database, revoked):
+    database.query(f"REVOKE ALL ON {revoked} FROM PUBLIC")
+    assert await PostgresCheckpoints(database.dsn, setup=SETUP).load("people") is None
+    assert database.query("SELECT count(*) FROM sales") == [(0,)]
 
 
 @pytest.fixture

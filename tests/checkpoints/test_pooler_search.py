@@ -35,6 +35,7 @@ class SlowBalancer(Balancer):
         super().__init__(ports)
         self.has_held = threading.Event()
         self.release = threading.Event()
+        self.has_run_out = False
         self.open = set()
 
     @property
@@ -47,7 +48,7 @@ class SlowBalancer(Balancer):
         try:
             if self.logins == BEFORE_SEARCH + 2 and not self.has_held.is_set():
                 self.has_held.set()
-                self.release.wait(PATIENCE)
+                self.has_run_out = not self.release.wait(PATIENCE / 2)
             super().carry(client, server)
         finally:
             self.open.remove(client)
@@ -145,6 +146,7 @@ def test_closing_the_connection_ends_a_search(settings, shop, dsn, driver, pgbou
     face = driver.face
     with relaying(dsn, SlowBalancer(cycle([port_of(pgbouncer("session"))]))) as balancer:
         face.run(serve_one_request())
+    assert not balancer.has_run_out
     assert balancer.logins == BEFORE_SEARCH + 3
 
 

@@ -64,15 +64,17 @@ def shorten(limit: float) -> float:
 
 
 def _list_builds(connection: Connection) -> list[_Build]:
-    rows = connection.fetch(_OF_TABLES)
-    if rows:
-        # The index of a partitioned table is built on each partition. A database may have revoked this function.
-        connection.execute("SAVEPOINT before_parents")
-        try:
+    """Return the builds that this role may see. A call such as `reached` needs no permission in the catalog."""
+    rows = []
+    connection.execute("SAVEPOINT before_builds")
+    try:
+        rows += connection.fetch(_OF_TABLES)
+        if rows:
+            # The index of a partitioned table is built on each partition.
             rows += connection.fetch(_OF_PARENTS)
-        except connection.errors as error:
-            if code_of(error) != NO_PRIVILEGE:
-                raise
-            connection.execute("ROLLBACK TO before_parents")
-        connection.execute("RELEASE before_parents")
+    except connection.errors as error:
+        if code_of(error) != NO_PRIVILEGE:
+            raise
+        connection.execute("ROLLBACK TO before_builds")
+    connection.execute("RELEASE before_builds")
     return [_Build(*row) for row in rows]
