@@ -123,6 +123,11 @@ class EventStore(Server):
             command += ["--tls-cert", certificate, "--tls-key", key, "--https"]
         super().__init__(command, port, folder / "event-store.log")
 
+    def start(self):
+        super().start()
+        if REAL_SERVER:
+            time.sleep(2.5)  # A new server creates its users only after it is live.
+
     def is_ready(self):
         trust = ssl.create_default_context(cafile=self.ca)
         return httpx.get(f"https://127.0.0.1:{self.port}/health/live", verify=trust, trust_env=False).is_success

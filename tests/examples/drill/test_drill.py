@@ -133,8 +133,9 @@ class Drill:
             shop.store.erase()
             shop.store.start()
             shop.as_admin("import", "--restore", backup)
-            # A backup has no users.
+            # As the manual says: create the users, and then repeat the restore.
             shop.provision(self._first)
+            shop.as_admin("import", "--restore", backup)
             checkpoints = ["--postgres", shop.dsn, "--versions", "reports_v", "reports", "mailer"]
             shop.as_admin("translate", backup, shop.admin_url, *checkpoints)
             for replica in stopped:
