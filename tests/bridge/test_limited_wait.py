@@ -47,7 +47,7 @@ async def test_the_limit_covers_the_opening_of_the_connection(face, server):
     try:
         assert await face.do(listen(face, conn).has_reached(0, within=0.05)) is False
     finally:
-        await face.do(conn.close())
+        await face.do(conn.close())  # noqa: ASYNC102 - no Trio
         server.call(lambda node: node.faults.resume())
 
 

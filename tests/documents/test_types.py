@@ -21,6 +21,7 @@ MODULES = {"shop.py", "sales.py"}
 def programs():
     """Return each example that creates a listener, or opens a connection from the environment."""
     found = {"partitions.py": in_template(block_with("partitions=16", page="partitions"))}
+    found["live_updates.py"] = block_with("FastAPI(", page="live-updates")
     for page in MANUAL:
         for number, (kind, source, name) in enumerate(examples_of(page)):
             if name in MODULES:
