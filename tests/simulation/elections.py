@@ -234,12 +234,9 @@ class _ElectionDay(DayOfElections):
                     nursery.start_soon(writer, first, self.random_source(writer.__name__))
                 if self._has_atomic_appends:
                     nursery.start_soon(self._write_atomically, first, self.random_source("atomic"))
-                if self._has_admin:
-                    nursery.start_soon(self._administer, self.random_source("admin"))
                 if self._has_proxy:
                     nursery.start_soon(self._act_like_a_proxy, self.random_source("proxy"))
-                random = self.random_source("elections")
-                starts = [await self._elect(kind, random) for kind in self._elections]
+                starts = await self._hold_elections()
                 await self._start_slowly()
                 self._is_over = True
             finished.set()
@@ -248,6 +245,17 @@ class _ElectionDay(DayOfElections):
             is_unknown = isinstance(append.outcome, OutcomeUnknown)
             self.counts["unknown"] += is_unknown
             self.counts["interrupted"] += is_unknown or any(self._interrupts(start, append) for start in starts)
+
+    async def _hold_elections(self) -> list[float]:
+        """Return when each began. The `Admin` works only meanwhile, because it does not wait if all nodes die."""
+        random = self.random_source("elections")
+        finished = trio.Event()
+        async with trio.open_nursery() as nursery:
+            if self._has_admin:
+                nursery.start_soon(self._administer, self.random_source("admin"), finished)
+            starts = [await self._elect(kind, random) for kind in self._elections]
+            finished.set()
+        return starts
 
     def _interrupts(self, start: float, append: Append) -> bool:
         """Return whether an append was under way when an election began, and had to wait for its end."""
@@ -350,11 +358,11 @@ class _ElectionDay(DayOfElections):
             await self._ledger.append_many("C", conn, streams)
             await trio.sleep(random.uniform(0, 0.2))
 
-    async def _administer(self, random: Random) -> None:
+    async def _administer(self, random: Random, finished: trio.Event) -> None:
         """Read and change through an `Admin`. Nothing may fail, except that a change can be in doubt."""
         settings = self._settings("to the master").replace(username=ADMIN.login)
         async with open_admin(settings, connect=partial(self._connect, "admin")) as admin:
-            while not self._is_over:
+            while not finished.is_set():
                 self.counts["admin"] += 1
                 await (self._ledger.rename(admin, _RENAMED) if random.random() < 0.7 else self._list_groups(admin))
                 await trio.sleep(random.uniform(0, 0.05))
