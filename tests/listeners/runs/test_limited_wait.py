@@ -41,14 +41,16 @@ async def test_a_hundred_callers_keep_their_own_limits(conn, autojump_clock):
     assert answers == {seconds: seconds > 50 for seconds in range(1, 101)}
 
 
-async def test_after_the_listener_has_ended_only_earlier_results_are_reached(conn, seen, autojump_clock):
+async def test_it_returns_false_while_the_listener_has_ended(conn, seen, autojump_clock):
     async with running(listener := listen(conn, seen)):
         earlier = await conn.append("people", NewEvent("Born"))
         await listener.reached(earlier)
     later = await conn.append("people", NewEvent("Born"))
     with trio.fail_after(1):
-        assert await listener.has_reached(earlier, within=60) is True
+        assert await listener.has_reached(earlier, within=60) is False
         assert await listener.has_reached(later, within=60) is False
+    async with running(listener):
+        assert await listener.has_reached(later, within=60) is True
 
 
 async def test_it_returns_false_after_the_connection_has_ended(node, seen, autojump_clock):
