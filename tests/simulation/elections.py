@@ -54,6 +54,7 @@ _SHARED, _PAIRED = "shared", "paired"
 _RENAMED = "renamed"
 _IN_FLIGHT = 16
 """The limit for requests of the client that loads. Its batches then have four appends, so a short load has several."""
+_NEVER = 1_000_000
 _PATIENCE = 60.0
 """Seconds after the last write in which a group must have delivered everything."""
 
@@ -137,12 +138,18 @@ class DayOfElections(Day):
         await cluster.wait_for_master()
         return start
 
+    @property
+    def _has_slow_start(self) -> bool:
+        return self._is_grpc and self.random_source("starts").random() >= 0.5
+
     async def _start_slowly(self, *, usual_lag: float = 0.0) -> None:
         """On half of the days over gRPC, restart the node that clients of one address use, and wait until it serves."""
+        if not self._has_slow_start:
+            return
         cluster = self._cluster
         random = self.random_source("starts")
-        if not self._is_grpc or random.random() < 0.5:
-            return
+        # The first number has decided that there is a start.
+        random.random()
         node = cluster.nodes[0]
         kind = random.choice(STARTS)
         seconds = random.uniform(0.3, 2)
@@ -285,6 +292,9 @@ class _ElectionDay(DayOfElections):
 
         self.counts["group"] += 1
         settings = PersistentSettings(start_from=START)
+        if self._has_slow_start:
+            # Servers move the checkpoint of a group with a filter past waiting events, which a restart then loses.
+            settings = PersistentSettings(start_from=START, checkpoint_min_count=_NEVER, checkpoint_max_count=_NEVER)
         await conn.create_persistent(ALL, "group", settings, filter=Filter.by_stream(_SHARED), credentials=ADMIN)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(consume)
