@@ -405,6 +405,16 @@ async def test_a_wrong_or_changed_password_is_refused_at_once(way, has_restarted
             await conn.read_event("s", 0)
 
 
+async def test_a_changed_password_is_refused_after_another_node_has_restarted():
+    async with filled_cluster() as cluster, as_kate(cluster.master, "proxy", cluster) as conn:
+        async with te.open_admin(cluster.master.settings, connect=cluster.connect) as admin:
+            await admin.reset_password(KATE.login, "another")
+        cluster.replicas[0].faults.restart(3)
+        await trio.sleep(20)
+        with trio.fail_after(2), pytest.raises(te.NotAuthenticated):
+            await conn.read_event("s", 0)
+
+
 async def test_the_checks_of_the_server_do_not_repeat_a_changed_password():
     async with (
         filled_node() as node,

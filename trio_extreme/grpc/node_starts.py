@@ -44,7 +44,8 @@ class NodeStarts:
     @property
     def has_users_since(self) -> float:
         """The same for a refused password."""
-        return max((*self._has_users.values(), *self._has_copied.values()), default=-inf)
+        # If any node has accepted the login, the cluster had the user, so the others have it once they have copied it.
+        return max((min(self._has_users.values(), default=-inf), *self._has_copied.values()))
 
     def begin(self, members: Sequence[Member]) -> None:
         """Take the first gossip of a session. It is read before any request, with the default credentials."""
