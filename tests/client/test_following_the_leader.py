@@ -10,12 +10,8 @@ from tests.client.test_isolation import both_protocols, open_scene
 from tests.support.helpers import assert_nothing_left
 from tests.support.listening import Seen, listen, running
 from trio_extreme import Redirected
-from trio_extreme.embedded import User
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
-
-USERS = {"shop": User("secret")}
-LOGIN = {"username": "shop", "password": "secret"}
 
 
 async def read_stream(conn):
@@ -35,10 +31,10 @@ async def keep_reading(conn, seconds, read=read_stream):
 @asynccontextmanager
 async def open_reader(grpc, version="23.10", **settings):
     """Yield a cluster with one event, and a plain user's connection to it."""
-    async with open_scene(grpc, version, users=USERS) as scene:
+    async with open_scene(grpc, version) as scene:
         await scene.append()
         await trio.sleep(1)
-        async with scene.open(**LOGIN, **settings) as conn:
+        async with scene.open(**settings) as conn:
             yield scene, conn
 
 
@@ -79,6 +75,8 @@ async def test_a_subscriber_stays_until_it_reads(grpc):
         await read_stream(conn)
         async with conn.subscribe_live("people"), running(listen(conn, seen)):
             await trio.sleep(15)
+            # This read cannot be stale.
+            await read_stream(conn)
             scene.cluster.resign()
             for _ in range(10):
                 await trio.sleep(20)
@@ -102,10 +100,10 @@ async def test_other_modes_stay(grpc, mode, caplog):
 
 @both_protocols
 async def test_the_single_address_of_a_follower_stays(grpc, caplog):
-    async with open_scene(grpc, users=USERS) as scene:
+    async with open_scene(grpc) as scene:
         await scene.append()
         await trio.sleep(1)
-        async with scene.open(single=scene.cluster.replicas[0], **LOGIN) as conn, conn.subscribe_live("people"):
+        async with scene.open(single=scene.cluster.replicas[0]) as conn, conn.subscribe_live("people"):
             await keep_reading(conn, 40)
             assert (conn.statistics().reconnects, caplog.text) == (0, "")
 
@@ -123,11 +121,11 @@ async def test_a_reader_stays_while_the_leader_cannot_be_reached(grpc, fault, ca
 
     blocked = set()
     attempts = []
-    async with open_scene(grpc, users=USERS) as scene:
+    async with open_scene(grpc) as scene:
         await scene.append()
         scene.connect = connect
         successor, other = scene.cluster.replicas
-        async with scene.open([other], **LOGIN, heartbeat_interval=30) as conn:
+        async with scene.open([other], heartbeat_interval=30) as conn:
             blocked.add(successor.http_port if grpc else successor.port)
             scene.cluster.resign(successor=successor)
             for _ in range(30):
@@ -146,12 +144,12 @@ async def test_a_reader_stays_while_the_leader_cannot_be_reached(grpc, fault, ca
 @both_protocols
 async def test_a_hundred_readers_move_and_no_read_fails(grpc):
     async def read(task_status):
-        async with scene.open(**LOGIN) as conn:
+        async with scene.open() as conn:
             task_status.started()
             await keep_reading(conn, 25, read_event)
             assert await scene.node_of(conn) is scene.cluster.master
 
-    async with open_scene(grpc, users=USERS) as scene, trio.open_nursery() as nursery:
+    async with open_scene(grpc) as scene, trio.open_nursery() as nursery:
         await scene.append()
         await trio.sleep(1)
         for _ in range(100):

@@ -8,7 +8,7 @@ Rule 2: a check that fails shows nothing, and a node is left only for one that a
 Rule 3: a healthy session makes at most one request for this in `CHECK_INTERVAL`.
 Rule 4: a previous leader redirects writes, but serves reads, which can miss acknowledged events. So a connection that
 reads is moved to a new leader that answers. A move costs a live subscription events, so a connection with subscriptions
-moves only for a read since its node was last seen leading.
+moves only for a read after a check has shown that its node does not lead.
 """
 
 from __future__ import annotations
@@ -108,8 +108,8 @@ class IsolationWatch:
         self._may_lead = self._node is None or self._node.is_master
         # Where to read the gossip over TCP, best first.
         self._sources: list[SeedAddress] = []
-        # The connection's number of reads when the node was last seen leading.
-        self._reads_at_leader = current.reads
+        # The connection's number of reads when the node was first seen as a follower. None while it leads.
+        self._earlier_reads: int | None = None
         self._retries = _Retries()
 
     async def run(self) -> None:
@@ -122,7 +122,7 @@ class IsolationWatch:
                 if await self._watch_leaderless():
                     return
             elif state.state in _LEADING:
-                self._reads_at_leader = self._current.reads
+                self._earlier_reads = None
                 self._retries = _Retries()
             elif self._wants_leader() and await self._follow_leader():
                 return
@@ -208,11 +208,13 @@ class IsolationWatch:
     # --- following a new leader
 
     def _wants_leader(self) -> bool:
-        """Return whether rule 4 calls for an attempt to move now."""
+        """Note that the node is a follower, and return whether rule 4 calls for an attempt to move now."""
+        if self._earlier_reads is None:
+            self._earlier_reads = self._current.reads
         if not (self._nodes.is_cluster and self._nodes.follows) or trio.current_time() < self._retries.due:
             return False
         has_subscriptions = any(request.state is OPEN for request in self._session.requests.values())
-        return self._current.reads > (self._reads_at_leader if has_subscriptions else 0)
+        return self._current.reads > (self._earlier_reads if has_subscriptions else 0)
 
     async def _follow_leader(self) -> bool:
         """Begin to move to the leader if it answers, and return whether the session is ending."""
