@@ -35,13 +35,13 @@ class Scene:
         async with open_connection(self.leader.settings) as conn:
             await conn.append("orders", [NewEvent("Placed") for _ in range(count)])
 
-    async def export(self, node, seconds=30):
+    async def export(self, node, *options, seconds=30):
         """Return the exit code, the number of events, and the messages."""
         if self._grpc:
             url = f"esdb://{self._login}:secret@{node.host}:{node.http_port}?tls=false&defaultDeadline={seconds}000"
         else:
             url = f"eventstore://{self._login}:secret@{node.host}:{node.port}?operation_timeout={seconds}"
-        with InThread("export", self._subject, "--url", url) as command:
+        with InThread("export", self._subject, "--url", url, *options) as command:
             result = await trio.to_thread.run_sync(command.finish)
         return result.code, result.out.count('"Placed"'), result.err
 
@@ -74,6 +74,14 @@ async def test_it_fails_at_a_follower_that_stays_behind_and_its_remedy_works(grp
         assert f"{WARNING} of its cluster: it has not caught up" in said
         code, events, said = await scene.export(scene.leader)
         assert (code, events, "warning" in said) == (0, 10, False)
+
+
+async def test_the_first_events_are_exported_without_the_leader(grpc, login, subject):
+    async with open_scene(grpc, login, subject) as scene:
+        scene.cluster.isolate(scene.follower)
+        await scene.append(9)
+        code, _, said = await scene.export(scene.follower, "--count", "1", seconds=3)
+    assert (code, WARNING in said) == (0, False)
 
 
 async def test_it_saves_what_a_node_without_a_leader_has_and_warns(grpc, login, subject):
