@@ -183,6 +183,10 @@ async def test_one_warning_has_the_values_that_restore_the_settings(version, pro
     async with connected(version, protocol, user) as (node, conn):
         await conn.create_persistent("orders", "g", inherited)
         await update(conn, "orders", "g", wanted)
+        if (update, protocol, user) == (Connection.update_persistent, "tcp", "ops"):
+            # Only the web interface shows them to this user, and a firewall there must not delay a plain update.
+            assert resets(caplog) == []
+            return
         (old_values,) = resets(caplog)
         assert old_values == INHERITED
         await update(conn, "orders", "g", wanted.replace(**old_values))
