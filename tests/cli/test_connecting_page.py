@@ -80,9 +80,10 @@ def service(request, start_server, authority, tmp_path):
     return server, environ, file
 
 
-async def change_on_server(face, server, conn):
+async def change_on_server(face, server, conn, monkeypatch):
     """Run the page's command, and wait until the node has forgotten the old password."""
-    (reset,) = re.findall(r"^ +trio-extreme (user .+)$", PAGE, re.MULTILINE)
+    ((unset, reset),) = re.findall(r"^ +env -u (\w+) trio-extreme (user .+)$", PAGE, re.MULTILINE)
+    monkeypatch.delenv(unset)
     with InThread(reset.replace("es.example.com:2113", f"127.0.0.1:{server.http_port}")) as command:
         assert command.finish().code == 0
     with suppress(NotAuthenticated):
@@ -95,6 +96,9 @@ async def change_on_server(face, server, conn):
 @each_api
 def test_the_password_of_a_running_service_is_changed(face, service, monkeypatch):
     server, environ, file = service
+    # The operator's shell has the service's variables.
+    for name, value in environ.items():
+        monkeypatch.setenv(name, value)
     monkeypatch.setenv("TRIO_EXTREME_PASSWORD", "changeit")
     monkeypatch.setenv("TRIO_EXTREME_NEW_PASSWORD", "new")
     checkpoints = MemoryCheckpoints()
@@ -117,7 +121,7 @@ def test_the_password_of_a_running_service_is_changed(face, service, monkeypatch
         async with open_replica() as (conn, place):
             file.write_bytes(b"new\n")
             await place("AfterFile")
-            await change_on_server(face, server, conn)
+            await change_on_server(face, server, conn, monkeypatch)
             assert await face.do(conn.last_number("orders")) == 0
             await place("AfterServer")
             server.restart()
