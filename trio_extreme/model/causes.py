@@ -1,11 +1,14 @@
 """Follows the causes of an error, for code that looks for a certain one or changes all of them.
 
-Causes can form a cycle, as after `raise error from error`. So each error is yielded once, and every walk ends.
+Causes can form a cycle, as after `raise error from error`. Every walk ends all the same.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+
+_MAX_CHAIN = 5
+"""How many errors of a chain are shown."""
 
 
 def causes_of(error: BaseException) -> Iterator[BaseException]:
@@ -30,3 +33,16 @@ def related_errors(error: BaseException) -> Iterator[BaseException]:
             unseen += [each.__context__, each.__cause__]
             if isinstance(each, BaseExceptionGroup):
                 unseen += each.exceptions
+
+
+def shown_chain(error: BaseException) -> Iterator[BaseException]:
+    """Yield an error and the causes that a traceback shows. The cause of a group is its first error."""
+    each: BaseException | None = error
+    for _ in range(_MAX_CHAIN):
+        if each is None:
+            return
+        yield each
+        if isinstance(each, BaseExceptionGroup):
+            each = each.exceptions[0]
+        else:
+            each = each.__cause__ if each.__suppress_context__ else each.__context__

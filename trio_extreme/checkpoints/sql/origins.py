@@ -12,6 +12,8 @@ from traceback import FrameSummary, StackSummary
 from types import CodeType, FrameType
 from typing import TypeAlias
 
+from trio_extreme.model.causes import shown_chain
+
 Origin: TypeAlias = Sequence[tuple[CodeType, int]]
 """The code and the line of each of the program's innermost frames, beginning with the call of `defer`."""
 
@@ -68,3 +70,8 @@ def format_origin(error: BaseException) -> str:
         return ""
     texts = ["".join(StackSummary.from_list([FrameSummary(*place) for place in stack]).format()) for stack in stacks]
     return "\nThe failed statement was deferred at (most recent call last):\n" + "or at:\n".join(texts).rstrip()
+
+
+def deferred_at(error: BaseException) -> str:
+    """Return the lines to append to a message without a traceback, if a deferred statement has caused an error."""
+    return next(filter(None, map(format_origin, shown_chain(error))), "")

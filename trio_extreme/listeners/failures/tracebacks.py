@@ -2,23 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from traceback import format_tb, walk_tb
 from types import TracebackType
 
 from trio_extreme.checkpoints.sql.origins import format_origin
+from trio_extreme.model.causes import shown_chain
 
 _PACKAGE = "trio_extreme."
 _OWN_MODULES = "trio_extreme.listeners."
-
-_MAX_CHAIN = 5
-"""How many errors of a chain are shown."""
 
 
 def format_traceback(error: BaseException) -> str:
     """Return the traceback of an error and its causes, without their texts, which may quote the event's data."""
     parts: list[str] = []
-    for each in _chain(error):
+    for each in shown_chain(error):
         frames = "".join(format_tb(_without_own_frames(each.__traceback__)))
         parts.append(f"Traceback (most recent call last):\n{frames}{type(each).__name__}{format_origin(each)}")
     return "\n\nThat led to:\n\n".join(reversed(parts))
@@ -30,30 +27,12 @@ def identify_cause(error: BaseException) -> str:
     The library's lines are left out, because they differ, for example, if a statement has waited for a lock.
     """
     parts: list[str] = []
-    for each in _chain(error):
+    for each in shown_chain(error):
         parts.append(f"{type(each).__name__}{format_origin(each)}")
         for frame, line in walk_tb(each.__traceback__):
             if not frame.f_globals.get("__name__", "").startswith(_PACKAGE):
                 parts.append(f"{frame.f_code.co_filename}:{line}")
     return "\n".join(parts)
-
-
-def deferred_at(error: BaseException) -> str:
-    """Return the lines to append to a message without a traceback, if a deferred statement has caused an error."""
-    return next(filter(None, map(format_origin, _chain(error))), "")
-
-
-def _chain(error: BaseException) -> Iterator[BaseException]:
-    """Yield an error and its causes. The cause of a group is its first error."""
-    each: BaseException | None = error
-    for _ in range(_MAX_CHAIN):
-        if each is None:
-            return
-        yield each
-        if isinstance(each, BaseExceptionGroup):
-            each = each.exceptions[0]
-        else:
-            each = each.__cause__ if each.__suppress_context__ else each.__context__
 
 
 def _without_own_frames(traceback: TracebackType | None) -> TracebackType | None:

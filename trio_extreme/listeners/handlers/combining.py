@@ -12,8 +12,8 @@ from functools import partial, reduce
 from traceback import walk_tb
 from typing import Any, TypeAlias
 
+from trio_extreme.checkpoints.sql.origins import deferred_at
 from trio_extreme.listeners.contexts import run_in
-from trio_extreme.listeners.failures.tracebacks import deferred_at
 from trio_extreme.listeners.handlers.base import STOP, BaseHandlers, ignore
 from trio_extreme.listeners.handlers.functions import (
     call_handler,
