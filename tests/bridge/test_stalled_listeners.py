@@ -11,7 +11,7 @@ from trio_extreme import STOP, MemoryCheckpoints, Retry
 @in_face
 async def test_a_handler_that_hangs_is_named_while_other_keys_go_on(face, settings, caplog, monkeypatch):
     monkeypatch.setattr("trio_extreme.net.reminders.FIRST_REMINDER", 0.1)
-    monkeypatch.setattr("trio_extreme.listeners.diagnostics.stalls._INTERVAL", 0.02)
+    monkeypatch.setattr("trio_extreme.listeners.waiting.stalls._INTERVAL", 0.02)
     write(settings, 20)
     handled, released = [], threading.Event()
 

@@ -547,7 +547,7 @@ def test_the_warning_has_the_reason_if_a_heartbeat_finds_the_session_ended(
         return not lacks_reason(caplog, names)
 
     # Longer than the interval of the heartbeat, which would otherwise never be the first statement.
-    monkeypatch.setattr("trio_extreme.listeners.runs.transactions._WATCH_INTERVAL", 4)
+    monkeypatch.setattr("trio_extreme.listeners.transactions._WATCH_INTERVAL", 4)
     names = [name for name in STORES if name != "asyncpg"]
     with listeners(settings, partial(database.store, timeout=8), insert, names) as replicas:
         for replica in replicas:

@@ -28,7 +28,7 @@ def model(dsn):
 
 @pytest.fixture(autouse=True)
 def short_delay(monkeypatch):
-    monkeypatch.setattr("trio_extreme.listeners.runs.runner.DATABASE_DELAY", 0.01)
+    monkeypatch.setattr("trio_extreme.listeners.runners.runner.DATABASE_DELAY", 0.01)
 
 
 async def parked(conn):

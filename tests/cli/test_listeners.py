@@ -14,7 +14,7 @@ from tests.cli.shell import run_on_terminal
 from tests.support.postgres import dsn, postgres
 from trio_extreme import ALL, DeadLetter, Filter, NewEvent, Retry, blocking
 from trio_extreme.listeners.dead_letters import monitor, schedule
-from trio_extreme.listeners.partitions.layouts import hash_of
+from trio_extreme.listeners.layouts import hash_of
 from trio_extreme.listeners.service import members, publishing
 
 __all__ = ["dsn", "postgres"]

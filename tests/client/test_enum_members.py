@@ -25,7 +25,7 @@ from tests.telemetry.conftest import Recorder
 from trio_extreme import blocking
 from trio_extreme.checkpoints.django import DjangoCheckpoints
 from trio_extreme.embedded import User, open_cluster, open_node
-from trio_extreme.listeners.partitions.layouts import hash_of
+from trio_extreme.listeners.layouts import hash_of
 from trio_extreme.telemetry import instrument
 from trio_extreme.testing import recorded
 

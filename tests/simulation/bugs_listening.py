@@ -8,11 +8,11 @@ from unittest.mock import patch
 
 from trio_extreme.checkpoints.sqlite import _SqliteSession
 from trio_extreme.listeners.delivery import Delivery
-from trio_extreme.listeners.diagnostics.stalls import Waits
 from trio_extreme.listeners.dispatch.concurrency import ConcurrentDelivery
 from trio_extreme.listeners.failures.retry_logging import Outage, Retries
 from trio_extreme.listeners.progress import STORING
-from trio_extreme.listeners.runs.main_loop import PlainRunner
+from trio_extreme.listeners.runners.main_loop import PlainRunner
+from trio_extreme.listeners.waiting.stalls import Waits
 from trio_extreme.model.notices import CaughtUp
 
 

@@ -33,5 +33,5 @@ def test_retries_in_another_order_are_found(monkeypatch):
 
 
 def test_a_stop_that_is_not_graceful_is_found(monkeypatch):
-    monkeypatch.setattr("trio_extreme.listeners.runs.main_loop.PlainRunner.finish", AsyncMock())
+    monkeypatch.setattr("trio_extreme.listeners.runners.main_loop.PlainRunner.finish", AsyncMock())
     assert is_found("mail")

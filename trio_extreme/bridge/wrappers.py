@@ -27,7 +27,7 @@ from trio_extreme.bridge.sources import GroupSource, Source, Wanted
 from trio_extreme.bridge.threading_rules import FACTORIES, POSTED
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import ConnectionClosed, InvalidArgument, TrioExtremeError
-from trio_extreme.listeners.runs.limited_wait import is_reached_within
+from trio_extreme.listeners.waiting.limited_wait import is_reached_within
 from trio_extreme.model.groups import NakAction, check_nak
 from trio_extreme.reading.readers import Batches
 from trio_extreme.reading.subscription import WithNotices

@@ -6,7 +6,7 @@ import trio
 
 from tests.support.listening import running
 from trio_extreme import ALL, DeadLetter, Filter, Handlers, Listener, NewEvent
-from trio_extreme.listeners.runs.transactions import TransactionalProgress
+from trio_extreme.listeners.transactions import TransactionalProgress
 
 SETUP = "CREATE TABLE IF NOT EXISTS booked (turn INTEGER, stream TEXT, number INTEGER)"
 TABLE = "trio_extreme_dead_letters"

@@ -25,7 +25,7 @@ import trio
 
 from tests.listeners.dead_letters.bank import TABLE
 from trio_extreme import ALL, DeadLetter, Filter, Listener, NewEvent, run_listeners
-from trio_extreme.listeners.partitions.layouts import hash_of
+from trio_extreme.listeners.layouts import hash_of
 
 SETUP = "CREATE TABLE IF NOT EXISTS applied (turn INTEGER, n INTEGER)"
 

@@ -33,7 +33,7 @@ from trio_extreme.checkpoints.sql.dead_letters import CREATE, DeadLetterTable
 from trio_extreme.checkpoints.sql.store import open_session
 from trio_extreme.embedded import open_node
 from trio_extreme.listeners.dead_letters import entries, monitor, queues, schedule
-from trio_extreme.listeners.runs.transactions import TransactionalProgress
+from trio_extreme.listeners.transactions import TransactionalProgress
 
 __all__ = ["settings"]
 

@@ -26,7 +26,7 @@ from trio_extreme import (
 from trio_extreme.checkpoints import DatabaseUnavailable
 from trio_extreme.checkpoints.threads import run_inline
 from trio_extreme.embedded import open_node
-from trio_extreme.listeners.runs.runner import DATABASE_DELAY
+from trio_extreme.listeners.runners.runner import DATABASE_DELAY
 
 now = trio.current_time
 WITHOUT_SYNC = "PRAGMA synchronous = OFF;"

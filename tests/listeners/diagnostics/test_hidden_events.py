@@ -26,8 +26,8 @@ from trio_extreme.checkpoints.threads import run_inline
 from trio_extreme.embedded import open_node
 from trio_extreme.listeners.diagnostics.hidden_events import warn_of_hidden_events
 from trio_extreme.listeners.diagnostics.projection_resets import ResetWatch
-from trio_extreme.listeners.diagnostics.stalls import Waits
-from trio_extreme.listeners.runs.state import Run
+from trio_extreme.listeners.run_state import Run
+from trio_extreme.listeners.waiting.stalls import Waits
 
 PEOPLE = Filter.by_stream("people")
 

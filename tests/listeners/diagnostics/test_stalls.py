@@ -369,7 +369,7 @@ async def test_a_pause_is_logged_only_if_events_are_left(conn, logged, seen):
 
 
 async def test_a_waiting_replica_names_one_that_has_the_name_and_does_not_work(conn, logged, seen, monkeypatch):
-    monkeypatch.setattr("trio_extreme.listeners.runs.main_loop._STANDBY_DELAY", 5)
+    monkeypatch.setattr("trio_extreme.listeners.runners.main_loop._STANDBY_DELAY", 5)
     store = MemoryCheckpoints()
     await conn.append("people", new_events(1))
     await store.store("people", "0@people")
@@ -403,8 +403,8 @@ async def test_a_rebuild_that_hangs_is_named_although_the_listener_does_not_run(
 
 
 async def test_reached_is_logged_only_if_the_checkpoint_stands_still(conn, logged, monkeypatch):
-    monkeypatch.setattr("trio_extreme.listeners.runs.runner.SEARCH_DELAY", 10)
-    monkeypatch.setattr("trio_extreme.listeners.runs.main_loop.SEARCH_DELAY", 10)
+    monkeypatch.setattr("trio_extreme.listeners.runners.runner.SEARCH_DELAY", 10)
+    monkeypatch.setattr("trio_extreme.listeners.runners.main_loop.SEARCH_DELAY", 10)
     listener = listen(conn, Seen(seconds=lambda event: 40))
     async with running(listener):
         await listener.reached(await conn.append("people", new_events(2)))

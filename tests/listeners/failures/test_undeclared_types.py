@@ -177,7 +177,7 @@ async def test_outside_a_listener_a_foreign_event_is_skipped_at_once(conn):
 
 
 async def test_the_names_that_are_remembered_are_limited(conn, caplog, monkeypatch):
-    monkeypatch.setattr("trio_extreme.listeners.failures.undeclared_types._MAX_NAMES", 3)
+    monkeypatch.setattr("trio_extreme.listeners.handlers.undeclared_types._MAX_NAMES", 3)
     handlers, booked = booking(types := Envelopes())
     own = [NewEvent.json(f"Own{number}", {"key": "old", "cents": 1}) for number in range(5)]
     written = await conn.append("people", [*[foreign(f"Other{number}") for number in range(5)], *own])

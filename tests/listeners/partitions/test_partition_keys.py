@@ -11,7 +11,7 @@ from tests.support.listening import listen, running
 from tests.support.postgres import query
 from trio_extreme import ANY, Filter, NewEvent, PostgresCheckpoints, StreamMetadata
 from trio_extreme.embedded import open_node
-from trio_extreme.listeners.partitions.layouts import entity_of, hash_of, stream_of
+from trio_extreme.listeners.layouts import entity_of, hash_of, stream_of
 
 __all__ = ["shop"]
 

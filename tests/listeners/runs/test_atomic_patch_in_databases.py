@@ -186,7 +186,7 @@ async def test_a_transaction_that_cannot_be_committed_raises_and_changes_nothing
 
 
 async def test_a_wait_for_the_lock_is_logged(shop, dsn, caplog, monkeypatch):
-    monkeypatch.setattr("trio_extreme.listeners.diagnostics.stalls._INTERVAL", 0.01)
+    monkeypatch.setattr("trio_extreme.listeners.waiting.stalls._INTERVAL", 0.01)
     monkeypatch.setattr("trio_extreme.net.reminders.Reminder.take", lambda self: True)
     await (script := shop.listener(partitions=None)).rebuild(partial(record, []))
     with psycopg.connect(dsn) as replica:

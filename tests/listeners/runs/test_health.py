@@ -131,8 +131,8 @@ async def test_a_waiting_replica_knows_the_lag_of_one_that_is_busy(conn, stream)
 
 
 async def test_the_log_is_counted_in_steps_and_up_to_a_limit(conn, seen, monkeypatch):
-    monkeypatch.setattr("trio_extreme.listeners.runs.source._COUNTED_AT_ONCE", 11)
-    monkeypatch.setattr("trio_extreme.listeners.runs.lag.MAX_COUNTED", 25)
+    monkeypatch.setattr("trio_extreme.listeners.sources.source._COUNTED_AT_ONCE", 11)
+    monkeypatch.setattr("trio_extreme.listeners.runners.lag.MAX_COUNTED", 25)
     listener = listen(conn, seen, ALL, filter=Filter.by_stream("people"), paused=True)
     written = await conn.append("people", new_events(50))
     async with running(listener):

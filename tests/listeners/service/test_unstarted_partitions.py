@@ -6,7 +6,7 @@ import trio
 from tests.listeners.partitions.partitioned import Shop
 from trio_extreme import run_listeners
 from trio_extreme.embedded import open_node
-from trio_extreme.listeners.runs.transactions import TransactionalProgress
+from trio_extreme.listeners.transactions import TransactionalProgress
 
 pytestmark = pytest.mark.postgres
 

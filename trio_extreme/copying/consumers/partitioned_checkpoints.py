@@ -16,7 +16,7 @@ from trio_extreme.checkpoints.base import Checkpoints
 from trio_extreme.checkpoints.row_names import row_name
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
 from trio_extreme.errors import CheckpointError
-from trio_extreme.listeners.partitions.layouts import FORMAT_PREFIX, SINGLE, split_layout
+from trio_extreme.listeners.layouts import FORMAT_PREFIX, SINGLE, split_layout
 
 _START = f'["{FORMAT_PREFIX}'
 """The beginning of a JSON list of the rows of partitions."""

@@ -14,7 +14,7 @@ from trio_extreme.checkpoints.row_names import row_name
 from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable, Row
 from trio_extreme.checkpoints.sql.session import Session
 from trio_extreme.errors import refuse
-from trio_extreme.listeners.partitions.layouts import split_layout
+from trio_extreme.listeners.layouts import split_layout
 from trio_extreme.model.events import printable
 from trio_extreme.model.values import Position
 

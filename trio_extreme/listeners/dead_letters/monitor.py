@@ -15,7 +15,7 @@ from trio_extreme.checkpoints.sql.dead_letters import DEAD_LETTERS, DeadLetterTa
 from trio_extreme.checkpoints.sql.session import Session
 from trio_extreme.checkpoints.sql.store import can_keep_dead_letters, open_session
 from trio_extreme.errors import CheckpointError, InvalidArgument
-from trio_extreme.listeners.diagnostics.stalls import Waits
+from trio_extreme.listeners.waiting.stalls import Waits
 from trio_extreme.net.reminders import Reminder
 
 logger = logging.getLogger("trio_extreme.listeners")

@@ -9,7 +9,7 @@ import trio
 
 from trio_extreme.checkpoints.sql.dead_letters import Row
 from trio_extreme.errors import TrioExtremeError
-from trio_extreme.listeners.runs.source import Source
+from trio_extreme.listeners.sources.source import Source
 from trio_extreme.model.events import Event, printable
 from trio_extreme.model.values import ALL
 from trio_extreme.operations.reading import RECREATION_TIMEOUT

@@ -1,1 +1,1 @@
-"""Warnings about stalls and about likely mistakes. No event is handled or skipped because of their findings."""
+"""Warnings about likely mistakes. No event is handled or skipped because of their findings."""

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from trio_extreme.listeners.diagnostics.projection_resets import ResetWatch
-from trio_extreme.listeners.runs.source import Source
-from trio_extreme.listeners.runs.state import Run
+from trio_extreme.listeners.run_state import Run
+from trio_extreme.listeners.sources.source import Source
 from trio_extreme.model.warning_codes import with_code
 
 logger = logging.getLogger("trio_extreme.listeners")

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 
-from trio_extreme.listeners.runs.source import Source
+from trio_extreme.listeners.sources.source import Source
 from trio_extreme.model.values import END
 from trio_extreme.model.warning_codes import with_code
 

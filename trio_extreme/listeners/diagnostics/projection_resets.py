@@ -16,7 +16,7 @@ import trio
 
 from trio_extreme.engine.background import background_check
 from trio_extreme.errors import CheckpointError
-from trio_extreme.listeners.runs.source import Source
+from trio_extreme.listeners.sources.source import Source
 from trio_extreme.model.events import LINK_TYPE, Event
 from trio_extreme.model.values import ALL
 

@@ -6,8 +6,8 @@ import logging
 from collections.abc import Callable
 from typing import Any
 
-from trio_extreme.listeners.diagnostics.stalls import describe
 from trio_extreme.listeners.handlers import name_failed
+from trio_extreme.listeners.waiting.stalls import describe
 from trio_extreme.model.typed.unreadable import is_from_decoding
 
 _LOGGER_NAME = "trio_extreme.handler_errors"

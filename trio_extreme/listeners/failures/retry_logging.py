@@ -9,9 +9,9 @@ from typing import TypeVar
 
 import trio
 
-from trio_extreme.listeners.diagnostics.stalls import HANDLER, Waits, describe
 from trio_extreme.listeners.failures.exception_log import HandlerErrors, failed_step
 from trio_extreme.listeners.failures.tracebacks import format_traceback, identify_cause
+from trio_extreme.listeners.waiting.stalls import HANDLER, Waits, describe
 from trio_extreme.net.reminders import FIRST_REMINDER, Reminder
 from trio_extreme.operations.base import UNAVAILABLE
 

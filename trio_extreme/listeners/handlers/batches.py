@@ -10,8 +10,8 @@ import trio
 
 from trio_extreme.checkpoints.drivers.framework import FrameworkTransaction
 from trio_extreme.checkpoints.sql.session import SqlTransaction, send_deferred
-from trio_extreme.listeners.failures.undeclared_types import decoding_ahead
 from trio_extreme.listeners.handlers.base import STOP, BaseHandlers
+from trio_extreme.listeners.handlers.undeclared_types import decoding_ahead
 from trio_extreme.model.events import Event
 
 

@@ -1,1 +1,1 @@
-"""One listener, spread over tasks and replicas. `rebalancing.py` says who owns what, `layouts.py` what is stored."""
+"""One listener over several tasks and replicas. `rebalancing.py` says who owns what, `../layouts.py` what is stored."""

@@ -9,7 +9,7 @@ from typing import Any
 from trio_extreme.checkpoints.base import CheckpointMoved
 from trio_extreme.checkpoints.sql.postgres.pool import PoolShare
 from trio_extreme.errors import CheckpointError
-from trio_extreme.listeners.partitions.layouts import Layout, Stored, aligned_rows
+from trio_extreme.listeners.layouts import Layout, Stored, aligned_rows
 from trio_extreme.listeners.partitions.options import Options
 from trio_extreme.listeners.partitions.rows import needing_table, replace_rows
 from trio_extreme.model.values import END

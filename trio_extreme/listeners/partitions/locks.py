@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
-from trio_extreme.listeners.partitions.layouts import Layout
+from trio_extreme.listeners.layouts import Layout
 from trio_extreme.listeners.partitions.rebalancing import Census
 
 

@@ -12,8 +12,9 @@ from trio_extreme.checkpoints.sql.driver_store import DriverStore, lock_timeout_
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.checkpoints.texts import filter_mark, to_text
 from trio_extreme.errors import InvalidArgument, refuse
+from trio_extreme.listeners.dispatch.options import ListenerOptions
 from trio_extreme.listeners.failures.parking import is_parked_by
-from trio_extreme.listeners.partitions.layouts import (
+from trio_extreme.listeners.layouts import (
     DEFAULT_KEY,
     FORMER_DEFAULT_KEY,
     KEY_VERSION,
@@ -23,7 +24,6 @@ from trio_extreme.listeners.partitions.layouts import (
     partition_of,
     stream_of,
 )
-from trio_extreme.listeners.runs.options import ListenerOptions
 from trio_extreme.model.events import LINK_TYPE, TOMBSTONE_TYPE, Event
 from trio_extreme.model.metadata import METADATA_TYPE
 from trio_extreme.model.values import ALL, Position, as_str, is_integer

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from trio_extreme.listeners.partitions.layouts import SINGLE, Layout
+from trio_extreme.listeners.layouts import SINGLE, Layout
 
 
 class Census(NamedTuple):

@@ -19,17 +19,17 @@ from trio_extreme.checkpoints.sql.session import Move
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
 from trio_extreme.listeners.dead_letters.monitor import LOOKING
 from trio_extreme.listeners.dead_letters.queues import KeyRange
-from trio_extreme.listeners.diagnostics.stalls import Waits
 from trio_extreme.listeners.dispatch.chain import Dispatcher
 from trio_extreme.listeners.failures.retry_logging import Outage
+from trio_extreme.listeners.layouts import Layout, Stored
 from trio_extreme.listeners.partitions.feeds import Feeds, Queue, index_after
-from trio_extreme.listeners.partitions.layouts import Layout, Stored
 from trio_extreme.listeners.partitions.options import Options
 from trio_extreme.listeners.partitions.rows import RowWatch
 from trio_extreme.listeners.progress import is_before
-from trio_extreme.listeners.runs.runner import DATABASE_DELAY
-from trio_extreme.listeners.runs.state import CheckpointedRun, Run
-from trio_extreme.listeners.runs.transactions import LastCommit, TransactionalProgress
+from trio_extreme.listeners.run_state import CheckpointedRun, Run
+from trio_extreme.listeners.runners.runner import DATABASE_DELAY
+from trio_extreme.listeners.transactions import LastCommit, TransactionalProgress
+from trio_extreme.listeners.waiting.stalls import Waits
 from trio_extreme.model.events import Event
 
 _IDLE_TIME = 1.0

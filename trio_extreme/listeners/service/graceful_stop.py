@@ -6,7 +6,7 @@ import logging
 
 import trio
 
-from trio_extreme.listeners.service.interface import Supervised
+from trio_extreme.listeners.runners.supervised import Supervised
 
 logger = logging.getLogger("trio_extreme.listeners")
 

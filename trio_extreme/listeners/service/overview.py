@@ -14,7 +14,7 @@ from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.checkpoints.sql.session import Session
 from trio_extreme.checkpoints.sql.statuses import StatusTable
 from trio_extreme.checkpoints.sql.store import OBSERVER, SqlCheckpoints, open_session
-from trio_extreme.listeners.partitions.layouts import split_layout
+from trio_extreme.listeners.layouts import split_layout
 from trio_extreme.listeners.service.publishing import INTERVAL
 
 STALE_AFTER = 3 * INTERVAL

@@ -28,18 +28,18 @@ from trio_extreme.listeners.dead_letters.queues import KeyRange
 from trio_extreme.listeners.diagnostics.hidden_events import warn_of_hidden_events
 from trio_extreme.listeners.diagnostics.renames import list_checkpoints, report_new_name
 from trio_extreme.listeners.dispatch.chain import Dispatcher
+from trio_extreme.listeners.dispatch.options import PlainOptions
 from trio_extreme.listeners.handlers import Handler, call_handler
-from trio_extreme.listeners.partitions.layouts import entity_of
+from trio_extreme.listeners.layouts import entity_of
 from trio_extreme.listeners.progress import Progress, is_before
-from trio_extreme.listeners.runs.atomic_patch import Locked, no_checkpoint
-from trio_extreme.listeners.runs.lag import Lag, LagCounter, Measure
-from trio_extreme.listeners.runs.options import PlainOptions
-from trio_extreme.listeners.runs.pause_requests import Control
-from trio_extreme.listeners.runs.reaching import Waiter
-from trio_extreme.listeners.runs.runner import DATABASE_DELAY, SEARCH_DELAY, Look, Replay, Runner
-from trio_extreme.listeners.runs.source import Frontier, ServerLoss
-from trio_extreme.listeners.runs.state import CheckpointedRun
+from trio_extreme.listeners.run_state import CheckpointedRun
+from trio_extreme.listeners.runners.atomic_patch import Locked, no_checkpoint
+from trio_extreme.listeners.runners.lag import Lag, LagCounter, Measure
+from trio_extreme.listeners.runners.pause_requests import Control
+from trio_extreme.listeners.runners.runner import DATABASE_DELAY, SEARCH_DELAY, Look, Replay, Runner
+from trio_extreme.listeners.sources.source import Frontier, ServerLoss
 from trio_extreme.listeners.status import Activity, ListenerStatus, Rate
+from trio_extreme.listeners.waiting.reaching import Waiter
 from trio_extreme.model.notices import CaughtUp, Checkpoint, FellBehind, Notice, Reconnected, StreamMissing
 from trio_extreme.model.values import ALL, END, Position
 from trio_extreme.net.nursery import open_plain_nursery

@@ -12,7 +12,7 @@ from typing import Any, TypeAlias
 
 from trio_extreme.checkpoints.sql.store import SqlCheckpoints
 from trio_extreme.listeners.diagnostics.unreachable_handlers import Receiver
-from trio_extreme.listeners.runs.runner import Runner
+from trio_extreme.listeners.runners.runner import Runner
 from trio_extreme.listeners.status import Activity, ListenerState, ListenerStatus
 from trio_extreme.model.values import Position
 

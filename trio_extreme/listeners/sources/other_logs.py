@@ -15,7 +15,7 @@ from typing import Any
 from trio_extreme.errors import CheckpointError, FrameTooLarge, ServerError
 from trio_extreme.listeners.failures.retry_logging import Outage
 from trio_extreme.listeners.progress import is_before
-from trio_extreme.listeners.runs.source import Source
+from trio_extreme.listeners.sources.source import Source
 from trio_extreme.model.events import Event
 from trio_extreme.model.values import ALL, Position
 from trio_extreme.operations.base import UNAVAILABLE

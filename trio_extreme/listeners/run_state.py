@@ -10,10 +10,10 @@ from typing import Generic, TypeVar
 
 import trio
 
-from trio_extreme.listeners.diagnostics.stalls import Waits
 from trio_extreme.listeners.progress import Progress, is_before
-from trio_extreme.listeners.runs.wakeups import StopSignal, Wakeup
 from trio_extreme.listeners.status import Failure, ListenerState
+from trio_extreme.listeners.waiting.stalls import Waits
+from trio_extreme.listeners.waiting.wakeups import StopSignal, Wakeup
 from trio_extreme.model.events import Event
 
 P_co = TypeVar("P_co", bound=Progress, covariant=True)

@@ -24,7 +24,7 @@ from trio_extreme.errors import (
     refuse,
 )
 from trio_extreme.listeners.failures.retry_logging import Outage, logger
-from trio_extreme.listeners.runs.unindexed import UnindexedEvents
+from trio_extreme.listeners.sources.unindexed import UnindexedEvents
 from trio_extreme.listeners.status import ListenerState
 from trio_extreme.model.events import Event
 from trio_extreme.model.filters import Filter

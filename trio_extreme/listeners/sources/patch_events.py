@@ -19,7 +19,7 @@ import trio
 from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.failures.retry_logging import Outage
 from trio_extreme.listeners.handlers import STOP
-from trio_extreme.listeners.runs.source import Source, checkpoint_before
+from trio_extreme.listeners.sources.source import Source, checkpoint_before
 from trio_extreme.model.events import Event
 from trio_extreme.model.notices import CaughtUp, Checkpoint, Notice, StreamMissing
 from trio_extreme.model.values import START, Position

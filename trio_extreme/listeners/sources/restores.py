@@ -20,8 +20,8 @@ import trio
 from trio_extreme.engine.background import background_check
 from trio_extreme.errors import CheckpointError, ServerError
 from trio_extreme.listeners.progress import is_before
-from trio_extreme.listeners.runs.other_logs import REMEDY, OtherLogCheck, furthest_of, needs_read, read_last_covered
-from trio_extreme.listeners.runs.source import Source
+from trio_extreme.listeners.sources.other_logs import REMEDY, OtherLogCheck, furthest_of, needs_read, read_last_covered
+from trio_extreme.listeners.sources.source import Source
 from trio_extreme.model.notices import AheadOfServer, Notice, Reconnected
 from trio_extreme.model.values import Position
 from trio_extreme.operations.reading import is_unreadable_position

@@ -27,7 +27,7 @@ from trio_extreme.errors import AccessDenied, NotAuthenticated, ProtocolError
 from trio_extreme.listeners.delivery import Delivery
 from trio_extreme.listeners.diagnostics.denials import Denials
 from trio_extreme.listeners.progress import Progress
-from trio_extreme.listeners.runs.source import Source
+from trio_extreme.listeners.sources.source import Source
 from trio_extreme.model.events import Event
 from trio_extreme.model.notices import Notice
 from trio_extreme.model.values import ALL, Position

@@ -22,19 +22,19 @@ from trio_extreme.listeners.dead_letters.monitor import LOOKING
 from trio_extreme.listeners.diagnostics.denials import Denials
 from trio_extreme.listeners.diagnostics.missing_projections import expecting_stream
 from trio_extreme.listeners.diagnostics.projection_resets import ResetWatch
-from trio_extreme.listeners.diagnostics.stalls import Waits
+from trio_extreme.listeners.dispatch.options import ListenerOptions
 from trio_extreme.listeners.failures.retry_logging import Outage, log_further_error
 from trio_extreme.listeners.handlers import Handler, call_handler
-from trio_extreme.listeners.runs.atomic_patch import Locked, NoCheckpoint, handle_locked, refuse_dead_letters
-from trio_extreme.listeners.runs.lag import LagCounter
-from trio_extreme.listeners.runs.options import ListenerOptions
-from trio_extreme.listeners.runs.patch_events import PatchEvents
-from trio_extreme.listeners.runs.pause_requests import Control
-from trio_extreme.listeners.runs.reaching import Waiter, Waiters
-from trio_extreme.listeners.runs.restores import RestoreWatch
-from trio_extreme.listeners.runs.source import Frontier
-from trio_extreme.listeners.runs.state import Run
+from trio_extreme.listeners.run_state import Run
+from trio_extreme.listeners.runners.atomic_patch import Locked, NoCheckpoint, handle_locked, refuse_dead_letters
+from trio_extreme.listeners.runners.lag import LagCounter
+from trio_extreme.listeners.runners.pause_requests import Control
+from trio_extreme.listeners.sources.patch_events import PatchEvents
+from trio_extreme.listeners.sources.restores import RestoreWatch
+from trio_extreme.listeners.sources.source import Frontier
 from trio_extreme.listeners.status import Activity, ListenerState, ListenerStatus
+from trio_extreme.listeners.waiting.reaching import Waiter, Waiters
+from trio_extreme.listeners.waiting.stalls import Waits
 from trio_extreme.model.events import Event
 from trio_extreme.model.values import Position
 from trio_extreme.net.nursery import open_first_error_nursery

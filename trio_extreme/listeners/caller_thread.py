@@ -5,10 +5,10 @@ from __future__ import annotations
 import trio
 
 from trio_extreme.checkpoints.drivers.callers import Caller
-from trio_extreme.listeners.diagnostics.stalls import HANDLER
 from trio_extreme.listeners.failures.retry_skip_park import GuardedHandler
 from trio_extreme.listeners.handlers import STOP
 from trio_extreme.listeners.progress import Progress
+from trio_extreme.listeners.waiting.stalls import HANDLER
 from trio_extreme.model.events import Event
 from trio_extreme.net.nursery import open_plain_nursery
 

@@ -16,11 +16,11 @@ import trio
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.errors import CheckpointBeyondEnd, CheckpointError
-from trio_extreme.listeners.diagnostics.stalls import Waits
 from trio_extreme.listeners.failures.retry_logging import Outage
 from trio_extreme.listeners.progress import is_before
-from trio_extreme.listeners.runs.other_logs import REMEDY, OtherLogCheck, furthest_of, needs_read
-from trio_extreme.listeners.runs.runner import DATABASE_DELAY, Runner
+from trio_extreme.listeners.runners.runner import DATABASE_DELAY, Runner
+from trio_extreme.listeners.sources.other_logs import REMEDY, OtherLogCheck, furthest_of, needs_read
+from trio_extreme.listeners.waiting.stalls import Waits
 from trio_extreme.model.values import Position
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.reading.leaders_end import PastEnd

@@ -1,0 +1,1 @@
+"""The main loop of a listener: it takes the lock, builds the parts of a run, and measures the lag."""
