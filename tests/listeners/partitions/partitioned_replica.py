@@ -8,7 +8,7 @@ from random import random
 import trio
 
 from tests.listeners.partitions.partitioned import INSERT, ORDERS, SETUP
-from tests.listeners.runs.replica import HALTS
+from tests.listeners.runners.replica import HALTS
 from trio_extreme import ALL, DeadLetter, Handlers, Listener, PostgresCheckpoints, Settings, Skip, open_connection
 from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable
 from trio_extreme.checkpoints.sql.session import session_in

@@ -11,8 +11,8 @@ import trio
 from tests.checkpoints.models import until
 from tests.listeners.partitions.partitioned import Shop, clear, handled, rows, until_shared
 from tests.listeners.partitions.partitioned_replica import BROKEN, CHILDREN, FLAKY, KEYS, PARENTS
-from tests.listeners.runs.patching import Patcher
-from tests.listeners.runs.processes import node, start, suffer, url_of
+from tests.listeners.runners.patching import Patcher
+from tests.listeners.runners.processes import node, start, suffer, url_of
 from tests.sessions.steps import GRPC, TCP
 from tests.support.listening import running
 from tests.support.postgres import free_port, query

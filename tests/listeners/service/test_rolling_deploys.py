@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from tests.checkpoints.models import until
-from tests.listeners.runs.processes import start, url_of
+from tests.listeners.runners.processes import start, url_of
 from tests.sessions.steps import TCP
 from trio_extreme import (
     ALL,

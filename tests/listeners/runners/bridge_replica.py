@@ -1,4 +1,4 @@
-"""A replica that runs through a face: `python -m tests.listeners.runs.bridge_replica URL ADDRESS_FILE DRIVER`."""
+"""A replica that runs through a face: `python -m tests.listeners.runners.bridge_replica URL ADDRESS_FILE DRIVER`."""
 
 import os
 import sys

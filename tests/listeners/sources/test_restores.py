@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from tests.checkpoints.models import SETUP, PostgresModel, SqliteModel
-from tests.listeners.runs.restoring import AHEAD, OTHER_LOG, OVERTAKEN, alarms, open_servers, problem_of
+from tests.listeners.sources.restoring import AHEAD, OTHER_LOG, OVERTAKEN, alarms, open_servers, problem_of
 from tests.sessions.steps import always_both_protocols
 from tests.support.apis import each_api
 from tests.support.database_clock import jumping_between_statements

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager, nullcontext
 import pytest
 import trio
 
-from tests.listeners.runs.restoring import AHEAD, OVERTAKEN, problem_of
+from tests.listeners.sources.restoring import AHEAD, OVERTAKEN, problem_of
 from tests.support.apis import each_api
 from tests.support.helpers import new_events
 from tests.support.indexes import connect, follow, open_with_tcp

@@ -14,9 +14,9 @@ import trio
 from tests.checkpoints.drivers import DRIVERS
 from tests.checkpoints.hosted import Hosted
 from tests.checkpoints.models import PostgresModel, SqliteModel, until
-from tests.listeners.runs.patching import Patcher
-from tests.listeners.runs.processes import Table, node, start, suffer, url_of
-from tests.listeners.runs.replica import SETUP
+from tests.listeners.runners.patching import Patcher
+from tests.listeners.runners.processes import Table, node, start, suffer, url_of
+from tests.listeners.runners.replica import SETUP
 from tests.sessions.steps import GRPC, TCP
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
@@ -42,7 +42,7 @@ CHECKPOINT = "SELECT checkpoint FROM trio_extreme_checkpoints"
 @pytest.mark.slow
 async def test_the_lock_of_a_file_ends_with_its_process(conn, node, start, tmp_path, make):
     path = tmp_path / ("model.db" if make is SqliteCheckpoints else "model.json")
-    holder = start("tests.listeners.runs.replica", url_of(node.port), path)
+    holder = start("tests.listeners.runners.replica", url_of(node.port), path)
     await holder.started()
     seen = Seen()
     waiting = listen(conn, seen, checkpoints=make(path), standby=True)
@@ -66,7 +66,7 @@ def replica_here(conn, model, timeout):
 @pytest.mark.postgres
 async def test_a_replica_takes_over_from_one_that_is_killed_in_a_long_query(conn, node, start, dsn):
     model = PostgresModel(dsn)
-    holder = start("tests.listeners.runs.replica", url_of(node.port), dsn, "--halt=query", "--timeout=1000")
+    holder = start("tests.listeners.runners.replica", url_of(node.port), dsn, "--halt=query", "--timeout=1000")
     await holder.started()
     waiting = replica_here(conn, model, 1000)
     async with running(waiting):
@@ -83,7 +83,7 @@ async def test_a_replica_takes_over_from_one_that_is_killed_in_a_long_query(conn
 async def test_a_replica_takes_over_from_a_frozen_one_which_then_commits_nothing(conn, node, start, dsn, place):
     model = PostgresModel(dsn)
     holder = start(
-        "tests.listeners.runs.replica", url_of(node.port), dsn, *([] if place == "idle" else ["--halt", place])
+        "tests.listeners.runners.replica", url_of(node.port), dsn, *([] if place == "idle" else ["--halt", place])
     )
     await holder.started()
     if place == "idle":
@@ -180,7 +180,7 @@ async def run_with_faults(start, postgres, tmp_path, faults, *, version, driver,
     assert json.loads(await server.started())["http_port"] == http_port
     url = url_of(port if version == TCP else http_port, version)
     module, option = ("replica", "--park") if driver == "trio" else ("bridge_replica", driver)
-    replicas = [start(f"tests.listeners.runs.{module}", url, host.address_file, option) for _ in range(2)]
+    replicas = [start(f"tests.listeners.runners.{module}", url, host.address_file, option) for _ in range(2)]
     for replica in replicas:
         await replica.started()
 

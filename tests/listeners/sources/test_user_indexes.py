@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from tests.listeners.runs.restoring import problem_of
+from tests.listeners.sources.restoring import problem_of
 from tests.support.apis import each_api
 from tests.support.helpers import new_events
 from tests.support.indexes import UserIndex, connect, follow, read

@@ -10,7 +10,7 @@ import trio
 
 from tests.bridge.using import AIO, BLOCKING
 from tests.checkpoints.models import PostgresModel
-from tests.listeners.runs.restoring import AHEAD, OVERTAKEN, alarms, open_servers, problem_of
+from tests.listeners.sources.restoring import AHEAD, OVERTAKEN, alarms, open_servers, problem_of
 from tests.support.database_clock import jumping_between_statements
 from tests.support.helpers import new_events
 from tests.support.listening import listen, run_for, running

@@ -1,4 +1,4 @@
-"""A replica in a process of its own: `python -m tests.listeners.runs.replica URL DATABASE`."""
+"""A replica in a process of its own: `python -m tests.listeners.runners.replica URL DATABASE`."""
 
 import argparse
 import os
