@@ -23,6 +23,7 @@ import trio
 from tests.simulation.client import TRANSIENT_ERRORS
 from tests.simulation.day import Day, wall_clock
 from tests.soak.consumers import until
+from tests.support.service_user import USERS
 from trio_extreme import (
     ALL,
     Connection,
@@ -73,8 +74,11 @@ class _DeployDay(Day):
 
     async def play(self) -> None:
         random = self.random_source("node")
-        async with open_node(port=None, version=random.choice(VERSIONS), random=random, now=wall_clock) as node:
+        version = random.choice(VERSIONS)
+        async with open_node(port=None, version=version, users=USERS, random=random, now=wall_clock) as node:
             settings = node.settings.replace(reconnect_delay=0.05, max_reconnect_delay=1, attempt_timeout=3)
+            settings = settings.replace(username=self.draw_login())
+            await self.provision(node, settings.username)
             rng = self.random_source("client")
             engine = Engine(settings, node.connect, transport_for(settings), rng=rng, now=wall_clock)
             async with open_engine(engine) as conn, trio.open_nursery() as replicas:

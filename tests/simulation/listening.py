@@ -22,6 +22,7 @@ from tests.simulation.client import TRANSIENT_ERRORS
 from tests.simulation.day import Day, wall_clock
 from tests.simulation.trace import Trace
 from tests.soak.consumers import until
+from tests.support.service_user import USERS
 from trio_extreme import (
     Checkpoints,
     Connection,
@@ -163,8 +164,11 @@ class _ListenersDay(Day):
 
     async def play(self) -> None:
         version = self.random_source("version").choice(list(VERSIONS))
-        async with open_node(port=None, version=version, random=self.random_source("node"), now=wall_clock) as node:
+        random = self.random_source("node")
+        async with open_node(port=None, version=version, users=USERS, random=random, now=wall_clock) as node:
             settings = node.settings.replace(reconnect_delay=0.05, max_reconnect_delay=1, attempt_timeout=3)
+            settings = settings.replace(username=self.draw_login())
+            await self.provision(node, settings.username)
             engine = Engine(
                 settings, node.connect, transport_for(settings), rng=self.random_source("client"), now=wall_clock
             )

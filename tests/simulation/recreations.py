@@ -16,6 +16,7 @@ import trio
 from tests.simulation.day import Day, wall_clock
 from tests.soak.consumers import until
 from tests.support.helpers import assert_nothing_left
+from tests.support.service_user import ADMIN, USERS
 from trio_extreme import ANY, Aggregates, Connection, Event, EventTypes, Listener, MemoryCheckpoints, NewEvent
 from trio_extreme.client.connection import open_engine
 from trio_extreme.client.transports import transport_for
@@ -53,17 +54,17 @@ class _RecreationDay(Day):
     async def play(self) -> None:
         random = self.random_source("node")
         version = random.choice(VERSIONS)
-        async with (
-            open_node(port=None, version=version, random=random, now=wall_clock) as self._node,
-            open_engine(self._make_engine()) as conn,
-        ):
-            async with trio.open_nursery() as nursery:
-                for stream in STREAMS:
-                    nursery.start_soon(self._use, conn, stream)
-            assert_nothing_left(conn)
+        login = self.draw_login()
+        async with open_node(port=None, version=version, users=USERS, random=random, now=wall_clock) as self._node:
+            await self.provision(self._node, login)
+            async with open_engine(self._make_engine(login)) as conn:
+                async with trio.open_nursery() as nursery:
+                    for stream in STREAMS:
+                        nursery.start_soon(self._use, conn, stream)
+                assert_nothing_left(conn)
 
-    def _make_engine(self) -> Engine:
-        settings = self._node.settings.replace(reconnect_delay=0.005)
+    def _make_engine(self, login: str) -> Engine:
+        settings = self._node.settings.replace(username=login, reconnect_delay=0.005)
         random = self.random_source("client")
         return Engine(settings, self._node.connect, transport_for(settings), rng=random, now=wall_clock)
 
@@ -87,7 +88,7 @@ class _RecreationDay(Day):
             for _ in range(ROUNDS):
                 if not await self._wait_for(stream, last, (subscribed, handled)):
                     break
-                await conn.delete_stream(stream, expected=ANY)
+                await conn.delete_stream(stream, expected=ANY, credentials=ADMIN)
                 await trio.sleep(random.uniform(0, 0.5))
                 last = await self._recreate(conn, stream, last, random)
             else:

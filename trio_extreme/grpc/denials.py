@@ -9,8 +9,8 @@ a start lasts as long as the cluster has no leader.
 Rule 2: if a stop can explain the failure, the same operation must also have failed for `STOP_TIME`. Only the call
 itself can tell: the gossip looks as ever, and a balancer may lead any other call to another node.
 Rule 3: that time starts again if a node has restarted or left, or has said that it is shutting down.
-Rule 4: older servers are believed at once. The version counts only after a check, because behind a proxy the server may
-have been upgraded.
+Rule 4: older servers are believed at once. The version counts only after a recent check, because behind a proxy the
+server may have been upgraded.
 """
 
 from __future__ import annotations
