@@ -178,6 +178,39 @@ def test_a_setup_that_does_not_need_the_table_runs_during_a_build(start, dsn, dr
         start(store=driver.store(dsn, **options)).until_at(0)
 
 
+@with_own_store
+@pytest.mark.usefixtures("sales")
+def test_an_unchanged_column_of_the_parent_is_no_reason_to_wait_for_a_partition(start, shop, dsn, driver):
+    shop.query("CREATE TABLE all_sales (n int) PARTITION BY RANGE (n)")
+    shop.query("ALTER TABLE all_sales ATTACH PARTITION sales DEFAULT")
+    with building(dsn):
+        start(store=driver.store(dsn, setup="ALTER TABLE all_sales ADD COLUMN IF NOT EXISTS n int")).until_at(0)
+
+
+@with_own_store
+@pytest.mark.usefixtures("sales")
+def test_a_build_in_another_schema_does_not_shorten_the_requests(start, shop, dsn, driver):
+    has_waited = "SELECT FROM pg_locks WHERE waitstart < clock_timestamp() - interval '0.3 s' AND locktype = 'relation'"
+    shop.query("CREATE SCHEMA archive; CREATE TABLE archive.sales AS SELECT 0 AS n")
+    with building(dsn, CREATE.replace("sales", "archive.sales")):
+        with psycopg.connect(dsn) as reader:
+            reader.execute("SELECT FROM sales")
+            replica = start(store=driver.store(dsn, setup="ALTER TABLE sales ADD COLUMN IF NOT EXISTS n int"))
+            wait_until(lambda: shop.query(has_waited))
+        replica.until_at(0)
+
+
+@with_own_store
+@pytest.mark.usefixtures("sales")
+def test_setup_queues_for_its_lock_behind_analyze(*, start, shop, dsn, role, driver, count_requests, caplog):
+    shop.query("ALTER TABLE sales OWNER TO clerk; CREATE INDEX by_day ON sales (slowly(n))")
+    with building(dsn, "ANALYZE sales"):
+        replica = start(store=driver.store(role, setup=SETUP, timeout=2))
+        replica.until(lambda: count_requests() > 0)
+    replica.until_at(0)
+    assert WARNING not in caplog.text
+
+
 @each_driver(["asyncpg", "psycopg2", "django"])
 @pytest.mark.usefixtures("sales")
 def test_the_stores_of_frameworks_start_and_reconnect_during_a_build(start, shop, dsn, driver, django):

@@ -5,13 +5,14 @@ of those waits for the table, or for a `setup` that does, PostgreSQL cancels the
 
 Rule 1: `setup` does not run while a build holds a table that one of its statements plainly needs.
 Rule 2: if `setup` only mentions that table, it may need no lock. It runs, but its lock requests stay short.
-Rule 3: whatever takes the same lock counts as a build, as VACUUM does, because it would block `setup` too. Autovacuum
-does not count: it gives way, but only to a request that has waited for `deadlock_timeout`.
+Rule 3: whatever takes the same lock counts as a build, except VACUUM and ANALYZE. They wait for no transaction, and
+autovacuum gives way only to a request that has waited for `deadlock_timeout`.
 """
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Sequence
+from typing import Any, NamedTuple
 
 from trio_extreme.checkpoints.drivers.base import Connection
 from trio_extreme.checkpoints.sql.errors import NO_PRIVILEGE, code_of
@@ -32,6 +33,7 @@ _BUILDS = f"""
 """  # noqa: S608 - constants
 _OF_TABLES = _BUILDS.format(table="relation")
 _OF_PARENTS = _BUILDS.format(table="pg_partition_root(relation)")
+_VACUUMS = "SELECT pid FROM pg_stat_progress_vacuum UNION ALL SELECT pid FROM pg_stat_progress_analyze"
 
 
 class _Build(NamedTuple):
@@ -40,6 +42,8 @@ class _Build(NamedTuple):
     table: str
     #: Whether the table's name alone finds it on the search path.
     is_visible: bool
+    #: True if it holds only a partition of this table.
+    is_on_partition: bool = False
 
 
 def give_way_to_builds(connection: Connection, setup: str) -> bool:
@@ -47,11 +51,14 @@ def give_way_to_builds(connection: Connection, setup: str) -> bool:
     builds = _list_builds(connection) if setup else []
     if not builds:
         return False
-    needed = tables_to_lock(setup)
     for build in builds:
+        needed = tables_to_lock(setup, with_partitions=build.is_on_partition)
         if (build.schema, build.table) in needed or (build.is_visible and (build.table,) in needed):
             raise SetupGaveWay(setup, f"session {build.pid} on the table {build.schema}.{build.table}")
-    return not names_in(setup).isdisjoint(build.table.lower() for build in builds)
+    names = names_in(setup)
+    # Versions and tenants have tables of the same name in other schemas.
+    reachable = [build for build in builds if build.is_visible or names & {build.schema.lower(), "search_path"}]
+    return any(build.table.lower() in names for build in reachable)
 
 
 def shorten(limit: float) -> float:
@@ -64,17 +71,23 @@ def shorten(limit: float) -> float:
 
 
 def _list_builds(connection: Connection) -> list[_Build]:
-    """Return the builds that this role may see. A call such as `reached` needs no permission in the catalog."""
-    rows = []
+    builds = [_Build(*row) for row in _fetch_if_allowed(connection, _OF_TABLES)]
+    if not builds:
+        return []
+    builds += [_Build(*row)._replace(is_on_partition=True) for row in _fetch_if_allowed(connection, _OF_PARENTS)]
+    harmless = {pid for (pid,) in _fetch_if_allowed(connection, _VACUUMS)}
+    return [build for build in builds if build.pid not in harmless]
+
+
+def _fetch_if_allowed(connection: Connection, sql: str) -> Sequence[Any]:
+    """Return the rows that this role may see. A call such as `reached` needs no permission in the catalog."""
+    rows: Sequence[Any] = []
     connection.execute("SAVEPOINT before_builds")
     try:
-        rows += connection.fetch(_OF_TABLES)
-        if rows:
-            # The index of a partitioned table is built on each partition.
-            rows += connection.fetch(_OF_PARENTS)
+        rows = connection.fetch(sql)
     except connection.errors as error:
         if code_of(error) != NO_PRIVILEGE:
             raise
         connection.execute("ROLLBACK TO before_builds")
     connection.execute("RELEASE before_builds")
-    return [_Build(*row) for row in rows]
+    return rows

@@ -57,6 +57,8 @@ _LOCKS_TABLE = re.compile(
     """,
     re.IGNORECASE | re.DOTALL | re.VERBOSE,
 )
+# An ALTER TABLE that has nothing to do locks only the parent.
+_SPARES_PARTITIONS = re.compile(r"alter\b|.*\bon\s+only\s", re.IGNORECASE | re.DOTALL)
 
 
 class SetupBlocked(DatabaseUnavailable):
@@ -89,10 +91,11 @@ def names_in(setup: str) -> set[str]:
     return {quoted or plain for quoted, plain in _NAME.findall(setup.lower())}
 
 
-def tables_to_lock(setup: str) -> set[tuple[str, ...]]:
+def tables_to_lock(setup: str, *, with_partitions: bool = False) -> set[tuple[str, ...]]:
     """Return the tables that `setup` plainly locks against an index build. Each has a schema only if that is written.
 
-    Conditional statements in DO blocks do not count, nor do names that depend on a search path that `setup` sets.
+    Conditional statements in DO blocks do not count, nor do names that depend on a search path that `setup` sets. With
+    `with_partitions`, return only the tables whose partitions are locked too.
     """
     tables: set[tuple[str, ...]] = set()
     has_own_path = False
@@ -100,6 +103,8 @@ def tables_to_lock(setup: str) -> set[tuple[str, ...]]:
         if _OF_SESSION.match(statement) and "search_path" in statement.lower():
             has_own_path = True
         elif (found := _LOCKS_TABLE.match(statement)) and (found[1] or not has_own_path):
+            if with_partitions and _SPARES_PARTITIONS.match(found[0]):
+                continue
             tables.add(tuple(_unquote(part) for part in found.groups() if part))
     return tables
 

@@ -138,8 +138,8 @@ class _Pauses:
         if self._reminder.take() or (self._pause_for_build >= longest and not self._has_warned_of_build):
             self._has_warned_of_build = True
             logger.warning(
-                "the setup of %s has waited %.0f s for %s, which builds an index concurrently or does other "
-                "maintenance. The setup runs when that has ended. To start meanwhile, move CREATE INDEX, CREATE "
+                "the setup of %s has waited %.0f s for %s, which builds an index concurrently or changes it "
+                "in a similar way. The setup runs when that has ended. To start meanwhile, move CREATE INDEX, CREATE "
                 "TRIGGER and ALTER TABLE from setup to a schema migration",
                 *(self._store, self._reminder.waited, build),
             )

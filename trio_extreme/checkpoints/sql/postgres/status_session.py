@@ -48,7 +48,7 @@ _SURVEY = f"""
     WITH locks AS MATERIALIZED (SELECT database, relation, pid, mode FROM pg_locks), here AS (
         SELECT relation, mode FROM locks WHERE database IN (SELECT database FROM locks WHERE pid = pg_backend_pid())
     )
-    SELECT nspname, CAST(checkpoints.oid AS bigint), pg_table_is_visible(checkpoints.oid),
+    SELECT nspname, CAST(checkpoints.oid AS bigint), checkpoints.oid = to_regclass('{TABLE_NAME}'),
         (SELECT bool_or(indisunique) FROM pg_index WHERE indrelid = checkpoints.oid),
         statuses.oid IS NOT NULL,
         coalesce(statuses.oid, checkpoints.oid) IN (
