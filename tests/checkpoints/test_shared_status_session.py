@@ -530,8 +530,8 @@ async def test_the_own_row_is_not_purged_after_a_long_outage(service, monkeypatc
     async with service.running(service.versions("a")):
         await service.until_all("a", "live")
         service.query(f"UPDATE a_v1.{TABLE} SET updated = 0")
-        service.query(f"SELECT pg_terminate_backend(pid, 10000) {OTHERS}")
         monkeypatch.setattr(publishing, "INTERVAL", 1)
+        service.query(f"SELECT pg_terminate_backend(pid, 10000) {OTHERS}")
         await service.pause("a")
         await service.until(lambda: service.query(f"SELECT updated > 0 FROM a_v1.{TABLE}") != [(False,)])
         assert len(service.shown("a")) == 1

@@ -46,7 +46,8 @@ class Scene:
         nodes = SimpleNamespace(
             chosen=chosen, address="own:1113", is_cluster=is_chosen, discovery=self.discovery, leave_for=Mock()
         )
-        self.current = SimpleNamespace(session=self.session, leave=Mock(), credentials=None)
+        nodes.follows = False
+        self.current = SimpleNamespace(session=self.session, leave=Mock(), credentials=None, reads=0)
         self.open_stream = AsyncMock()
         monkeypatch.setattr(isolation, "open_stream", self.open_stream)
         self.watch = IsolationWatch(self.session, nodes, self.current, None)

@@ -7,11 +7,11 @@ import pytest
 import trio
 
 from tests.engine.scripting import READ, SEARCH, WRITE, serve, start
-from tests.support.answers import NotHandled
+from tests.support.answers import NotHandled, event_read
 from tests.support.kinds import KINDS, each, each_kind, of_kind, ready, send
 from tests.support.lost import AT_ONCE, asked, block_writer, lose, not_handled_by, open_over
 from tests.support.peer import Call, Peer
-from trio_extreme import ConnectionLost, OperationTimedOut, OutcomeUnknown
+from trio_extreme import ConnectionLost, OperationTimedOut, OutcomeUnknown, PersistentSettings
 from trio_extreme.engine.pending import RETRY_DELAY
 from trio_extreme.operations.resending import Resend
 from trio_extreme.wire.commands import Command
@@ -68,6 +68,20 @@ async def test_unsafe_request_raises_outcome_unknown(kind, nursery):
         assert isinstance(error.__cause__, ConnectionLost)
         await conn.ping()
     assert of_kind(second, kind) == []
+
+
+async def test_update_persistent_repeats_its_read_but_not_its_update(nursery):
+    first, second, third = Peer(), Peer(), Peer()
+    async with open_over(first, second, third) as conn:
+        call = Call(nursery, conn.update_persistent, "s", "g", PersistentSettings())
+        await first.receive(Command.READ_EVENT)
+        second.always(Command.READ_EVENT, Command.READ_EVENT_COMPLETED, event_read())
+        await lose(first)
+        await second.receive(Command.UPDATE_PERSISTENT_SUBSCRIPTION)
+        await lose(second)
+        assert isinstance(await call.error(), OutcomeUnknown)
+        await conn.ping()
+    assert [request.command for request in asked(third)] == [Command.PING]
 
 
 @each(Resend.AGAIN, Resend.AS_ONCE, Resend.SAME_IDS, Resend.LOOK_UP)

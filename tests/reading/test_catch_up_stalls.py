@@ -23,4 +23,7 @@ async def test_a_server_that_accepts_the_connection_and_is_never_ready_is_logged
             with trio.move_on_after(65):
                 await anext(events)
             assert conn.is_connected
-    assert caplog.messages[-1] == "the subscription to stream 'people' has waited 60 s for the server"
+    assert caplog.messages[-1] == (
+        "the subscription to stream 'people' has waited 60 s for the server: "
+        "the node is not ready: it is starting, stopping, or has no master at the moment"
+    )

@@ -61,7 +61,7 @@ async def test_a_user_who_never_had_the_permission_gets_the_error(version):
 
 async def test_a_server_that_ends_every_call_causes_no_busy_loop(monkeypatch):
     def deny(reader):
-        calls.append(reader)
+        calls.append(trio.current_time())
         assert len(calls) < 20
         raise access_denied()
 
@@ -70,4 +70,5 @@ async def test_a_server_that_ends_every_call_causes_no_busy_loop(monkeypatch):
     async with open_over_grpc() as (_, conn), conn.subscribe_all(filter=ORDERS) as events:
         with trio.move_on_after(4.5):
             await anext(events)
-    assert len(calls) == 5
+    # The first denials may come from the node's start, so they are retried sooner.
+    assert [int(time) for time in calls if time >= 1] == [1, 2, 3, 4]

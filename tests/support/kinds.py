@@ -39,6 +39,7 @@ from trio_extreme import (
     messages,
 )
 from trio_extreme.model.filters import Filter
+from trio_extreme.operations.persistent import UpdateGroup
 from trio_extreme.operations.resending import Resend
 from trio_extreme.operations.writing import CommitTransaction, TransactionOrigin
 from trio_extreme.wire import schema
@@ -115,6 +116,11 @@ def commit(expected):
     begun = None if expected is None else TransactionOrigin("s", expected)
     operation = CommitTransaction(7, begun, _IDS, require_master=True)
     return lambda conn: conn._engine.requests.call(operation)
+
+
+def _update_without_reading(conn):
+    """`update_persistent` first reads the old settings, which is a request of another kind."""
+    return conn._engine.requests.call(conn._configure(UpdateGroup, "s", "g", PersistentSettings()))
 
 
 READ_BACKWARD = Command.READ_STREAM_EVENTS_BACKWARD
@@ -205,7 +211,7 @@ def _other_changes():
         yield Kind(f"ensure a group: {result.name}", verb, CREATE_GROUP, group_created(result)[1], Resend.AS_ONCE)
     never = partial(Kind, message=b"", resend=Resend.NEVER)
     yield never("create a group", methodcaller("create_persistent", "s", "g"), CREATE_GROUP)
-    yield never("update a group", methodcaller("update_persistent", "s", "g", PersistentSettings()), UPDATE_GROUP)
+    yield never("update a group", _update_without_reading, UPDATE_GROUP)
     yield never("delete a group", methodcaller("delete_persistent", "s", "g"), DELETE_GROUP)
     started = schema.ScavengeDatabaseResponse(scavengeId="7")
     yield never("scavenge", methodcaller("scavenge"), Command.SCAVENGE_DATABASE, message=started)

@@ -107,6 +107,9 @@ async def test_operators_may_read_the_reports_only_after_a_moment(autojump_clock
         open_node(port=None, version="26.1") as node,
         open_connection(node.settings.replace(username="ops"), connect=node.connect) as conn,
     ):
+        # The client would retry a denial this soon after its login, because the node may just have started.
+        await conn.ping()
+        await trio.sleep(1)
         stream = f"$scavenges-{(await conn.scavenge()).scavenge_id}"
         with pytest.raises(AccessDenied):
             await conn.read_event(stream, 0)
