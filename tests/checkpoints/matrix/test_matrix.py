@@ -25,15 +25,15 @@ SAMPLE = 2
 
 DELAYS = {
     # After an outage or a lost race for the checkpoint.
-    "runs.runner.DATABASE_DELAY": 0.001,
-    "runs.main_loop.DATABASE_DELAY": 0.001,
+    "runners.runner.DATABASE_DELAY": 0.001,
+    "runners.main_loop.DATABASE_DELAY": 0.001,
     "partitions.worker.DATABASE_DELAY": 0.001,
-    "runs.main_loop._RIVAL_DELAY": 0.001,
+    "runners.main_loop._RIVAL_DELAY": 0.001,
     # Until a listener notices a rebuild or a patch.
-    "runs.transactions._WATCH_INTERVAL": 0.1,
+    "transactions._WATCH_INTERVAL": 0.1,
     "partitions.replica._INTERVAL": 0.05,
     # `reached` would spend a cell's time on asking the node.
-    "runs.runner._SHORTEST_DELAY": 0.03,
+    "runners.runner._SHORTEST_DELAY": 0.03,
     # Only a restart retries a dead letter, so that the speed of the machine does not matter.
     "dead_letters.schedule.FIRST_DELAY": 300,
 }
