@@ -10,8 +10,8 @@ from tests.engine.test_nodes import settings_of
 from tests.net.test_tls import client, server
 from tests.sessions.steps import cancelled_at
 from tests.support.helpers import assert_nothing_left
+from tests.support.service_user import open_service_cluster
 from trio_extreme import NewEvent, open_connection
-from trio_extreme.embedded import open_cluster
 
 MOST = 2000
 
@@ -59,7 +59,7 @@ async def write(settings, counted):
 
 @pytest.mark.slow
 async def test_cancelled_discovery_closes_all_streams(autojump_clock):
-    async with open_cluster(3, port=None, tls=server(), http_tls=server()) as cluster:
+    async with open_service_cluster(3, port=None, tls=server(), http_tls=server()) as cluster:
         await cluster.wait_for_master()
         settings = settings_of(cluster, tls=client(), tls_server_name="localhost")
         counted = Counted(cluster)
@@ -69,7 +69,7 @@ async def test_cancelled_discovery_closes_all_streams(autojump_clock):
 
 @pytest.mark.slow
 async def test_a_cancelled_redirect_closes_all_streams(autojump_clock):
-    async with open_cluster(3, port=None) as cluster:
+    async with open_service_cluster(3, port=None) as cluster:
         master = await cluster.wait_for_master()
         slave = cluster.replicas[0]
         # Only the first address is mapped to a slave, so the redirect leads to the master.
