@@ -12,6 +12,7 @@ from tests.sessions.steps import cancelled_at
 from tests.support.helpers import assert_nothing_left
 from tests.support.service_user import open_service_cluster
 from trio_extreme import NewEvent, open_connection
+from trio_extreme.embedded import open_cluster
 
 MOST = 2000
 
@@ -59,9 +60,9 @@ async def write(settings, counted):
 
 @pytest.mark.slow
 async def test_cancelled_discovery_closes_all_streams(autojump_clock):
-    async with open_service_cluster(3, port=None, tls=server(), http_tls=server()) as cluster:
+    async with open_cluster(3, port=None, tls=server(), http_tls=server()) as cluster:
         await cluster.wait_for_master()
-        settings = settings_of(cluster, tls=client(), tls_server_name="localhost")
+        settings = settings_of(cluster, username="admin", tls=client(), tls_server_name="localhost")
         counted = Counted(cluster)
         # TLS handshakes are slow, so only each fifth step is tried.
         await at_each_step(counted, partial(write, settings, counted), stride=5)

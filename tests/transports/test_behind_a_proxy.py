@@ -139,6 +139,7 @@ async def test_a_wrong_address_fails_and_names_the_status(node, status, changes,
 
 
 GOSSIP, DELETE, URL = "Gossip/Read", "Streams/Delete", "esdb://db:2113?tls=false"
+FEATURES = "ServerFeatures/GetSupportedMethods"
 
 
 @pytest.mark.parametrize(("status", "error"), [(404, te.BadRequest), (500, te.ServerError)])
@@ -154,6 +155,9 @@ class InTurn(dict):
     """Answers of which each is given once, except for the last."""
 
     def get(self, name, default):
+        if name == FEATURES:
+            # The default answer could be a proxy's, so it would cause one more check.
+            return answer_with(FEATURES)
         answers = super().get(name, [default])
         return answers.pop(0) if len(answers) > 1 else answers[0]
 
@@ -162,14 +166,14 @@ async def test_a_status_is_not_believed_if_the_route_came_back_just_after_it(nur
     missing, gossip = Answer(http_status=404), answer_with(GOSSIP)
     answers = InTurn({GOSSIP: [gossip, missing, gossip], DELETE: [missing, missing, answer_with(DELETE)]})
     async with te.open_connection(URL, connect=GrpcServer(nursery, answers).connect) as conn:
-        assert await conn.delete_stream("people", expected=0, credentials=ADMIN) == te.DeleteResult(None)
+        assert await conn.delete_stream("people", expected=0) == te.DeleteResult(None)
 
 
 async def test_a_call_that_the_check_of_the_login_refuses_is_sent_again(nursery, autojump_clock):
     refusal = Answer(status=Status.UNAVAILABLE.name, details="Server not ready")
     server = GrpcServer(nursery, InTurn({GOSSIP: [answer_with(GOSSIP)], DELETE: [refusal, answer_with(DELETE)]}))
     async with te.open_connection(URL, connect=server.connect) as conn:
-        await conn.delete_stream("people", expected=0, credentials=ADMIN)
+        await conn.delete_stream("people", expected=0)
     assert [name for name, _ in server.requests].count(DELETE) == 2
 
 

@@ -18,6 +18,7 @@ class StatusWriter(Protocol):
 
     async def write(self, texts: Mapping[str, str]) -> dict[str, CheckpointError]:
         """Write the statuses of the rows with these ids. Return the errors that concern single rows."""
+        ...
 
     async def leave(self) -> None:
         """Remove the rows that can be removed at once. Create missing tables if there is time."""
