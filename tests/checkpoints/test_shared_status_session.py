@@ -490,7 +490,7 @@ async def test_the_first_write_that_finds_the_session_read_only_ends_it(service,
     finally:
         service.query("ALTER SYSTEM RESET default_transaction_read_only")
         service.query("SELECT pg_reload_conf()")
-        await service.until(lambda: default_of_server() == [("off",)])
+        await service.until(lambda: default_of_server() == [("off",)])  # noqa: ASYNC102 - it does not run in Trio
         service.query("ALTER DATABASE postgres RESET default_transaction_read_only")
     (warning,) = service.warnings
     assert "read-only" in warning

@@ -73,7 +73,7 @@ async def test_a_key_that_changes_at_a_restart_skips_and_repeats_events(postgres
     after = {"account-a": 1, "account-b": 0}
     stuck = bank.listener(book_until_stuck, partitions=16, key=lambda event: before[event.stream])
     async with run_listeners(stuck, grace=0.1):
-        with trio.fail_after(600):
+        with trio.fail_after(600):  # noqa: ASYNC912 - it waits only in the loop
             while bank.booked() != {"account-b": [0, 1]}:  # noqa: ASYNC110 - no event
                 await trio.sleep(1)
     async with run_listeners(listener := bank.listener(partitions=16, key=lambda event: after[event.stream])):

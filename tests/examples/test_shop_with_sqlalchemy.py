@@ -45,8 +45,14 @@ HOLDERS = (
 )
 SESSIONS = "FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
 HANDLER, COMMIT = "INSERT INTO reports_v1.sales", "COMMIT"
-# Without the mailer, only the read model holds a lock.
-CHANGES = [(NUMBER, "1"), ("listener, mailer", "listener"), ("MAX_ORDERS = 100", "MAX_ORDERS = 100_000")]
+CHANGES = [
+    (NUMBER, "1"),
+    # Without the mailer, only the read model holds a lock.
+    ("listener, mailer", "listener"),
+    # TCP has no persistent subscriptions on $all.
+    ("warehouse = partners.make_warehouse(conn)\n", ""),
+    ("MAX_ORDERS = 100", "MAX_ORDERS = 100_000"),
+]
 
 
 class Service:

@@ -61,14 +61,16 @@ async def test_a_user_who_never_had_the_permission_gets_the_error(version):
 
 async def test_a_server_that_ends_every_call_causes_no_busy_loop(monkeypatch):
     def deny(reader):
-        calls.append(trio.current_time())
+        calls.append(reader)
         assert len(calls) < 20
         raise access_denied()
 
     calls = []
     monkeypatch.setattr(reading._Reader, "_recheck_index", deny)
-    async with open_over_grpc() as (_, conn), conn.subscribe_all(filter=ORDERS) as events:
-        with trio.move_on_after(4.5):
-            await anext(events)
-    # The first denials may come from the node's start, so they are retried sooner.
-    assert [int(time) for time in calls if time >= 1] == [1, 2, 3, 4]
+    async with open_over_grpc() as (_, conn):
+        # Earlier denials may come from the node's start, so they are retried sooner.
+        await trio.sleep(1)
+        async with conn.subscribe_all(filter=ORDERS) as events:
+            with trio.move_on_after(4.5):
+                await anext(events)
+    assert len(calls) == 5

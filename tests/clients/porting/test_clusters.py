@@ -26,7 +26,7 @@ async def append(cluster, type):
 async def elect_and_append(cluster):
     """Make the leader a follower that lacks the newest event."""
     previous = cluster.resign(successor=cluster.replicas[0])
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(PATIENCE):  # noqa: ASYNC912 - it waits only in the loop
         while cluster.master in (None, previous) or previous not in cluster.replicas:  # noqa: ASYNC110 - it has no event
             await trio.sleep(0.02)
     cluster.lag(previous, 10 * PATIENCE)
