@@ -70,7 +70,7 @@ def _seconds_by_session(dsn: str) -> dict[int, float]:
 def _share_of_a_core(dsn: str, seconds: float) -> float:
     before = _seconds_by_session(dsn)
     began = time.monotonic()
-    time.sleep(seconds)
+    time.sleep(seconds)  # The period that is measured.
     after = _seconds_by_session(dsn)
     assert after, "no session of the server is in /proc"
     return sum(spent - before.get(pid, 0) for pid, spent in after.items()) / (time.monotonic() - began)
@@ -80,11 +80,11 @@ def measure(models: int, partitions: int, seconds: float, settling_time: float =
     """Return the row of the table for two replicas with this many read models each."""
     with open_service(models) as service:
         _start_replicas(service, 2, partitions)
-        time.sleep(settling_time)
+        time.sleep(settling_time)  # The work of starting must not count as idle load.
         sessions = service.connections()
         shares = [_share_of_a_core(service.dsn, seconds) for _ in range(_ROUNDS)]
         _start_replicas(service, 1, partitions)
-        time.sleep(settling_time)
+        time.sleep(settling_time)  # Connections that only a start needs must not count.
         sessions_in_deploy = service.connections()
     share = median(shares)
     load = f"{share:.1%} ({min(shares):.1%} to {max(shares):.1%}) | {share / models:.2%}"

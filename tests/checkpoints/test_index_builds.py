@@ -142,7 +142,7 @@ def test_requests_stay_short_if_setup_locks_the_table_in_a_block(start, shop, ds
         while count_requests() < 5:
             assert not shop.query(has_waited)
             assert replica.error is None
-            time.sleep(0.05)
+            time.sleep(0.05)  # PostgreSQL has no mock clock.
     replica.until_at(0)
 
 

@@ -554,7 +554,7 @@ class StatusRelay(Relay):
                 self.requests += TABLE.encode() in data
                 server.sendall(data)
             else:
-                time.sleep(self.delay)
+                time.sleep(self.delay)  # The latency of a distant database.
                 client.sendall(data)
 
 

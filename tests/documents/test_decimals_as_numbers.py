@@ -25,11 +25,11 @@ class Sold:
 
 @dataclass
 class SoldAsNumber:
-    price: Number  # type: ignore[valid-type]
+    price: Number
 
 
 class SoldAsNumberModel(pydantic.BaseModel):
-    price: Number  # type: ignore[valid-type]
+    price: Number
 
 
 @pytest.fixture(params=["5.0", "26.1"], ids=["tcp", "grpc"])

@@ -94,5 +94,5 @@ def wait_for(function):
     deadline = time.monotonic() + PATIENCE
     while not (result := function()):
         assert time.monotonic() < deadline
-        time.sleep(0.02)
+        time.sleep(0.02)  # The other client runs on the real clock.
     return result

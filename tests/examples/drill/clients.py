@@ -88,10 +88,10 @@ class Clients:
         began = time.monotonic()
         while call("POST", f"/orders/{customer}", id=id_, item=item) is None:
             assert time.monotonic() < began + PATIENCE, f"an order of {item} never succeeds"
-            time.sleep(0.2)
+            time.sleep(0.2)  # A client pauses before it retries.
         has_waited = time.monotonic() - began >= _READ_MODEL_TIME
         self.accepted[item] += 1
         sales = call("GET", "/sales")
         if sales is not None and sales.get(item) != self.accepted[item] and not has_waited:
             self._outcomes.append(STALE)
-        time.sleep(0.2)
+        time.sleep(0.2)  # Steady load leaves processor time for the replicas.

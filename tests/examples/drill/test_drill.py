@@ -60,7 +60,7 @@ class Drill:
 
     def restart_event_store(self, how=signal.SIGTERM):
         self._shop.store.stop(how)
-        time.sleep(OUTAGE)
+        time.sleep(OUTAGE)  # The replicas must meet the outage, on the real clock.
         self._shop.store.start()
 
     def kill_event_store(self):
@@ -68,7 +68,7 @@ class Drill:
 
     def restart_postgres(self):
         self._shop.postgres.stop()
-        time.sleep(OUTAGE)
+        time.sleep(OUTAGE)  # The replicas must meet the outage, on the real clock.
         self._shop.postgres.start()
 
     def kill_active_replica(self):

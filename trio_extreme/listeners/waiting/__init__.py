@@ -1,1 +1,1 @@
-"""What a listener waits for, who waits for a listener, and how such a wait is interrupted."""
+"""The waits of a listener and of its callers, and the ways to interrupt them."""

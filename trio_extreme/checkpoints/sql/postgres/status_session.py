@@ -70,7 +70,7 @@ _REMOVE = "DELETE FROM {table} WHERE id IN (SELECT id FROM {table} WHERE id = %s
 
 
 class _Schema(NamedTuple):
-    """What a survey has found in a schema."""
+    """The results of a survey for one schema."""
 
     name: str
     checkpoints_id: int | None = None
