@@ -42,8 +42,12 @@ def test_the_variable_names_the_user_unless_the_url_does(url, monkeypatch):
     assert run("read orders --url", url.replace("://", "://guest@")).code == 4
 
 
-def test_a_user_without_a_password_is_not_dropped(url):
-    run("read orders").assert_fails(2, "no password for 'shop'")
+@pytest.mark.parametrize("empty", [None, "TRIO_EXTREME_PASSWORD", "TRIO_EXTREME_PASSWORD_FILE"])
+def test_a_script_without_a_password_stays_anonymous(url, monkeypatch, empty):
+    if empty:
+        monkeypatch.setenv(empty, "")
+    assert run("ping").code == 0
+    assert run("read orders").code == 4
 
 
 def test_connections_and_the_web_interface_use_the_file(url, file):

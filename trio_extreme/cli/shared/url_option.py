@@ -88,8 +88,8 @@ def _pass_admin(command: _AsyncCommand) -> _AsyncCommand:
 def find_target(settings: Settings, stream: str = "", variable: str = PASSWORD) -> Target:
     """Return a server of the current command. The environment or a prompt supplies what its URL lacks of a login."""
     try:
-        # The second server of a command stays anonymous, unless it has a password of its own.
-        if not settings.username and (variable == PASSWORD or variable in os.environ):
+        # Without a password, the user would turn an anonymous script into one that prompts or fails.
+        if not settings.username and _has_password(variable):
             settings = settings.replace(username=os.environ.get("TRIO_EXTREME_USERNAME", ""))
         if settings.username and not settings.password:
             # The second server of a command has a variable of its own, and must not get the password of the first.
@@ -104,6 +104,10 @@ def find_target(settings: Settings, stream: str = "", variable: str = PASSWORD) 
     if is_given("settings") or is_given("subject"):
         return replace(target, flag=f" --url {target.url_for(settings.username)}")
     return target
+
+
+def _has_password(variable: str) -> bool:
+    return bool(os.environ.get(variable) or (variable == PASSWORD and os.environ.get(PASSWORD_FILE)))
 
 
 def _find_password(settings: Settings, variable: str) -> str:
