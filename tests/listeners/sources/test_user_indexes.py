@@ -41,7 +41,8 @@ async def test_a_listener_waits_for_its_index(conn, node, seen, *, restarts, sel
     index = UserIndex(monkeypatch, name)
     listener = listen(conn, seen, ALL, filter=select(name), on_ahead="raise")
     async with run_listeners(listener) as service:
-        for count, (seconds, warnings) in enumerate([(70, 2), (5, 1)], 1):
+        # The restart and the longest random delay before the next attempt to connect take six seconds together.
+        for count, (seconds, warnings) in enumerate([(70, 2), (10, 1)], 1):
             caplog.clear()
             index.is_loaded = False
             written = await conn.append("order-1", new_events(1))
