@@ -1,13 +1,18 @@
-"""Takes SQL, commands and options from the upgrade guide and the advisories, so that a test runs what readers copy."""
+"""Takes SQL, commands and options from the upgrade steps and the advisories, so that a test runs what readers copy."""
 
 import re
+from pathlib import Path
+from textwrap import dedent
 
 from tests.documents.pages import read_page
 
+CHANGELOG = Path(__file__).parents[2] / "CHANGELOG.md"
+
 
 def code_in_step(symptom):
-    """Return the code in "what to do" of the one row that has this text in the column before."""
+    """Return the code spans and blocks in what to do, for the one step that has this text in what applies."""
     pages = read_page("upgrading") + read_page("advisories")
     rows = re.findall(r"\| ([^|\n]+) \| ([^|\n]+) \|$", pages, re.MULTILINE)
-    (step,) = [step for how_to_tell, step in rows if symptom in how_to_tell]
-    return re.findall(r"`([^`]+)`", step)
+    bullets = re.findall(r"^- \*\*(.+?)\*\*(.*?)(?=^\S|\Z)", CHANGELOG.read_text("utf-8"), re.MULTILINE | re.DOTALL)
+    (step,) = [step for applies, step in rows + bullets if symptom in " ".join(applies.split())]
+    return [dedent(block).strip() or span for block, span in re.findall(r"```\w*\n(.*?)```|`([^`]+)`", step, re.DOTALL)]
