@@ -35,10 +35,10 @@ from trio_extreme import (
     open_connection,
 )
 from trio_extreme.embedded import open_cluster, open_node
+from trio_extreme.errors import TemporaryError
 from trio_extreme.grpc.calls import prefixed
 from trio_extreme.grpc.messages import streams_v2
 from trio_extreme.messages import Command
-from trio_extreme.operations.base import NO_ANSWER
 
 
 @pytest.fixture
@@ -237,7 +237,7 @@ async def test_a_function_that_hangs_is_logged_once_with_its_streams(conn, caplo
 
 async def test_timeouts_do_not_add_up_along_a_chain_of_streams(node):
     async def send(source, target):
-        with pytest.raises(NO_ANSWER):
+        with pytest.raises(TemporaryError):
             await pay(accounts, source, target, never)
 
     async with open_connection(node.settings.replace(operation_timeout=2), connect=node.connect) as conn:

@@ -12,13 +12,15 @@ from trio_extreme.aggregates.turns import Outage, Step, Turn
 from trio_extreme.client.connection import Connection
 from trio_extreme.client.probing import ask_last_number
 from trio_extreme.engine.pending import RETRY_DELAY
-from trio_extreme.errors import OperationTimedOut, TrioExtremeError
+from trio_extreme.errors import OperationTimedOut, TemporaryError, TooManyConflicts, TrioExtremeError
 from trio_extreme.model.settings import Settings, spelling_of
-from trio_extreme.operations.base import NO_ANSWER
 
 
 def note_outage(conn: Connection, turn: Turn, error: TrioExtremeError) -> None:
     """Leave word for the next calls in its queues that this one has ended without an answer."""
+    if isinstance(error, TooManyConflicts):
+        # The server has answered each attempt.
+        return
     now = trio.current_time()
     if turn.step in (Step.FUNCTION, Step.METADATA) and conn.is_connected:
         # The function may have used another connection, so the next call has to ask before it gives up.
@@ -58,7 +60,7 @@ async def _answers(conn: Connection, stream: str, outage: Outage) -> bool:
         await (ask_last_number(conn, stream) if outage.spares_reads else conn.last_number(stream))
     except TrioExtremeError as error:
         # Any other error is an answer. The call itself will meet it, if it matters.
-        return not isinstance(error, NO_ANSWER)
+        return not isinstance(error, TemporaryError)
     return True
 
 

@@ -32,12 +32,12 @@ from trio_extreme.errors import (
     NotAuthenticated,
     OperationTimedOut,
     OutcomeUnknown,
+    TemporaryError,
     TrioExtremeError,
 )
 from trio_extreme.model.settings import spelling_of
 from trio_extreme.model.values import Credentials, WriteResult
 from trio_extreme.net.waits import waiting_for
-from trio_extreme.operations.base import UNAVAILABLE
 from trio_extreme.operations.writing import Append
 
 logger = logging.getLogger("trio_extreme.connection")
@@ -171,7 +171,7 @@ class Pipeline:
             # Behind a proxy, a batch can reach a node that is starting. Only a single append finds that out.
             return True
         used = self._requests.encode(self._credentials).renewable
-        return isinstance(error, UNAVAILABLE) or self._current.renewal.may_help(used, error)
+        return isinstance(error, TemporaryError) or self._current.renewal.may_help(used, error)
 
     def _take_next(self) -> Sequence[Arguments]:
         """Return the appends of the next batch: none if the first is too large for one, or has no events."""

@@ -15,10 +15,10 @@ import trio
 
 from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.engine.pending import PendingRequest
-from trio_extreme.errors import ProtocolError, ServerError, TrioExtremeError, WrongExpectedVersion
+from trio_extreme.errors import ProtocolError, ServerError, TemporaryError, TrioExtremeError, WrongExpectedVersion
 from trio_extreme.model.values import STREAM_EXISTS
 from trio_extreme.operations.atomic import AtomicRefusal
-from trio_extreme.operations.base import NO_ANSWER, RetryLater
+from trio_extreme.operations.base import RetryLater
 from trio_extreme.operations.writing import TOO_HIGH, AppendToUnusedName
 
 
@@ -59,5 +59,5 @@ async def refusal_stands(request: PendingRequest[Any], current: CurrentSession, 
         if isinstance(error, ProtocolError):
             current.give_up(error, session.number)
         # Another attempt does not help a user who may only write to certain streams.
-        return isinstance(error, ServerError) and not isinstance(error, NO_ANSWER)  # noqa: ASYNC910 - the error was waited for
+        return isinstance(error, ServerError) and not isinstance(error, TemporaryError)  # noqa: ASYNC910 - the error was waited for
     return True
