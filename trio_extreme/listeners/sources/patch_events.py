@@ -6,6 +6,7 @@ Rule 1: a patch that has come to its last checkpoint is complete, and needs the 
 Rule 2: an earlier end counts only on a server that had reached that checkpoint before the read began. A check after the
 read would pass for a follower that has caught up in between.
 Rule 3: after any other end, the patch continues from its last event, so the handler gets no event twice.
+Rule 4: each server must have the log of the checkpoint, or the handler would get events that the listener never had.
 """
 
 from __future__ import annotations
@@ -16,12 +17,14 @@ from typing import Any
 
 import trio
 
+from trio_extreme.checkpoints.witnesses import Known
 from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.failures.retry_logging import Outage
 from trio_extreme.listeners.handlers import STOP
+from trio_extreme.listeners.sources.other_logs import has_witness
 from trio_extreme.listeners.sources.source import Source, checkpoint_before
 from trio_extreme.model.events import Event
-from trio_extreme.model.notices import CaughtUp, Checkpoint, Notice, StreamMissing
+from trio_extreme.model.notices import CaughtUp, Checkpoint, Notice, Reconnected, StreamMissing
 from trio_extreme.model.values import START, Position
 from trio_extreme.operations.reading import RECREATION_TIMEOUT
 
@@ -32,10 +35,15 @@ _POLL_INTERVAL = 0.1
 
 
 class PatchEvents:
-    """The events of one patch, from `first` up to the checkpoint `last`."""
+    """The events of one patch, from `first` up to the furthest checkpoint that is `stored`."""
 
     def __init__(
-        self, source: Source, who: str, handle: Callable[[Event], Awaitable[object]], first: int | Position, last: Any
+        self,
+        source: Source,
+        who: str,
+        handle: Callable[[Event], Awaitable[object]],
+        first: int | Position,
+        stored: Known,
     ) -> None:
         #: Describes the patch's current wait in log messages.
         self.awaited = "the server to send the first events of its patch"
@@ -43,19 +51,21 @@ class PatchEvents:
         self._who = who
         self._handle = handle
         self._first = START if first == 0 else first
-        self._last = last
+        self._last: Any = max(stored.checkpoints)
+        self._witness = stored.witness
         # The checkpoint up to which the patch has come.
         self._done: int | Position | None = None
         self._is_complete = False
 
     async def replay(self) -> None:
-        """Handle the events. Raises `CheckpointError` if the server stays behind the checkpoint."""
+        """Handle the events. Raises `CheckpointError` if the server stays behind the checkpoint, or has another log."""
         source = self._source
         deadline = trio.current_time() + _FOLLOWER_TIMEOUT
         while True:
             server = source.server
             done = self._done
             if await self._has_server_reached():
+                await self._check_log()
                 await self._read()
                 if self._is_complete or (await self._has_index_reached() and source.server == server):
                     return
@@ -73,6 +83,10 @@ class PatchEvents:
             # The listener has handled nothing, and its `start` may lie in the future.
             return True
         return await Outage(self._who, "the server").retry(partial(self._source.has_reached, self._last))
+
+    async def _check_log(self) -> None:
+        if self._witness is not None:
+            await Outage(self._who, "the server").retry(partial(has_witness, self._source, self._who, self._witness))
 
     async def _has_index_reached(self) -> bool:
         if not self._source.may_use_index:
@@ -95,6 +109,8 @@ class PatchEvents:
                     return self._done != after
                 if isinstance(item, Checkpoint):
                     self._advance(item.position)
+                elif isinstance(item, Reconnected):
+                    await self._check_log()
                 elif not isinstance(item, Notice):
                     await self._take(item)
                 if self._is_complete or isinstance(item, CaughtUp):

@@ -1,0 +1,41 @@
+"""Keeps a translated checkpoint tied to its log: its witness must be the source's, and becomes the target's."""
+
+from __future__ import annotations
+
+from trio_extreme.checkpoints.witnesses import Witness, origin_of
+from trio_extreme.copying.consumers.markers import find_event
+from trio_extreme.copying.links import follow_link
+from trio_extreme.copying.reading.servers import Source
+from trio_extreme.errors import CheckpointError
+from trio_extreme.model.events import Event
+from trio_extreme.model.values import Position
+
+
+async def refuse_other_log(source: Source, stream: str, witness: Witness, where: str) -> None:
+    """Raise `CheckpointError` if the source has another event in the place of a witness."""
+    record, event = await _read(source, stream, witness.checkpoint)
+    if record is None or event is None or event.is_system or witness.is_event(record) or witness.is_event(event):
+        return
+    raise CheckpointError(
+        f"{where} is not translated: the source has another event at {witness.checkpoint} than its listener has "
+        "handled; translate it from the server that it came from, or empty the read model and remove the checkpoint"
+    )
+
+
+async def find_witness(target: Source, stream: str, checkpoint: int | Position) -> Witness | None:
+    """Return the witness of a translated checkpoint. A copy keeps the ids of events, but not their places."""
+    record, event = await _read(target, stream, checkpoint)
+    if record is None:
+        return None
+    origin = None if isinstance(checkpoint, Position) else origin_of(record, stream)
+    return Witness(checkpoint, (event or record).id_bytes, origin or "")
+
+
+async def _read(side: Source, stream: str, place: int | Position) -> tuple[Event | None, Event | None]:
+    """Return what is stored in a place, and the event that it is or links to."""
+    record: Event | None
+    if isinstance(place, Position):
+        record = await find_event(side, place) if side.has_positions and not place.inclusive else None
+    else:
+        record = await side.event(stream, place) if place >= 0 else None
+    return record, None if record is None else await follow_link(side, record)

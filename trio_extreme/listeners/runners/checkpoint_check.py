@@ -1,0 +1,111 @@
+"""Checks the stored checkpoints for `catch_up` and `reached`. One of another log seems to have reached anything.
+
+The listener's own `Guard` is not enough: it may be paused or on standby, or only another process may run it.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import trio
+
+from trio_extreme.checkpoints.base import DatabaseUnavailable
+from trio_extreme.checkpoints.witnesses import Known
+from trio_extreme.errors import CheckpointBeyondEnd
+from trio_extreme.listeners.failures.retry_logging import Outage, logger
+from trio_extreme.listeners.progress import is_before
+from trio_extreme.listeners.runners.runner import DATABASE_DELAY, Runner
+from trio_extreme.listeners.sources.other_logs import (
+    CheckpointOfOtherLog,
+    Misfit,
+    OtherLogCheck,
+    furthest_of,
+    needs_read,
+)
+from trio_extreme.listeners.sources.restores import FITTING, until_fitting
+from trio_extreme.listeners.waiting.stalls import Waits
+from trio_extreme.model.values import Position
+
+
+class CheckpointCheck:
+    """Applies `on_ahead` to the stored checkpoints of one listener, whichever replica has stored them."""
+
+    def __init__(self, runner: Runner) -> None:
+        self._runner = runner
+        self._who = runner.waits.who
+        # Callers take turns, because each load can open a connection.
+        self._turn = trio.Lock()
+
+    @property
+    def is_due(self) -> bool:
+        """True if the connection has a server that the checkpoints have not been compared with."""
+        source = self._runner.source
+        return self._runner.fitting_server != source.server and source.has_server
+
+    async def apply(self, end: int | Position | None = None) -> bool:
+        """Return True if the checkpoints fit. Otherwise raise `Misfit`, or return False after a wait until they do.
+
+        With the server's `end`, they are compared with it even if the server has passed before.
+        """
+        runner = self._runner
+        await runner.allow_time_to_start()
+        async with self._turn:
+            if end is None and not self.is_due:
+                return True
+            stored = runner.known_checkpoints() if runner.has_run and not runner.current.has_ended else None
+            # A rebuild may have reset the checkpoints, for example while the check waited for a leader.
+            with suppress(CheckpointBeyondEnd, CheckpointOfOtherLog):
+                if stored is not None:
+                    await self._check(stored, end)
+                    return True
+            while True:
+                stored = await self._load()
+                try:
+                    await self._check(stored, end)
+                except (CheckpointBeyondEnd, CheckpointOfOtherLog) as error:
+                    if await self._load() == stored:  # noqa: ASYNC120 - the next call finds it too
+                        await self._raise_or_wait(error, stored)  # noqa: ASYNC120 - as above
+                        return False
+                else:
+                    return True
+
+    async def _raise_or_wait(self, error: Misfit, stored: Known) -> None:
+        runner = self._runner
+        if runner.source.on_ahead == "raise":
+            raise error
+        logger.error("%s. Its callers wait until the checkpoint fits", error)
+        waits = Waits(self._who)
+        async with waits.watched():
+            with waits.of(FITTING):
+                await until_fitting(runner.source, self._who, error, stored, runner.load_checkpoints)
+
+    async def _load(self) -> Known:
+        outage = Outage(self._who, "its database")
+        waits = Waits(self._who)
+        async with waits.watched():
+            while True:
+                try:
+                    with waits.of("its store to load the checkpoint"):
+                        return await self._runner.load_checkpoints()
+                except DatabaseUnavailable as error:
+                    outage.note(error)
+                await trio.sleep(DATABASE_DELAY)
+
+    async def _check(self, stored: Known, end: int | Position | None) -> None:
+        runner = self._runner
+        source = runner.source
+        server = source.server
+        is_new = server != runner.fitting_server
+        furthest = furthest_of(source, stored.checkpoints)
+        check = OtherLogCheck(
+            source,
+            self._who,
+            furthest,
+            stored.witness if is_new else None,
+            compares_end=furthest is not None and (end is None or is_before(end, furthest)),
+            reads_log=is_new and needs_read(source, stored.checkpoints),
+        )
+        await check.run()
+        # A listener that has just started may have yet to load its checkpoint.
+        if stored.checkpoints:
+            runner.fitting_server = server
