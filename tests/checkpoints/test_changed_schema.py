@@ -1,6 +1,7 @@
-"""A listener without a checkpoint warns if another schema has one, because it is about to handle all events again."""
+"""A listener without a checkpoint does not start if another schema has one, because it would handle all events again."""
 
 import logging
+import re
 
 import psycopg
 import pytest
@@ -9,9 +10,8 @@ from psycopg.sql import SQL, Identifier
 from tests.bridge.using import write
 from tests.checkpoints.drivers import DRIVERS, handlers_of
 from tests.checkpoints.shop import settings
-from tests.support.listening import logged
 from tests.support.postgres import PASSWORD, query
-from trio_extreme import ALL, STOP, Filter, blocking
+from trio_extreme import ALL, START, STOP, CheckpointError, Filter, blocking
 from trio_extreme.checkpoints.sql.postgres import other_schemas, tables
 from trio_extreme.checkpoints.sql.statements import POSTGRES
 from trio_extreme.listeners.service.overview import load_overview
@@ -32,7 +32,7 @@ def patient(monkeypatch):
 
 @pytest.fixture
 def deploy(settings, dsn, caplog):
-    """A function that runs the listener `mail` until it has caught up, and returns its WARNINGs."""
+    """A function that runs the listener `mail` until it has caught up, and returns a list of its errors."""
 
     def deploy(schema, *, driver=OWN, address=dsn, stream="people", name="mail", **options):
         async def ignore(event, db):
@@ -48,8 +48,11 @@ def deploy(settings, dsn, caplog):
         face = driver.face
         store = driver.store(address, schema=schema)
         caplog.clear()
-        face.run(main())
-        return logged(caplog, logging.WARNING)
+        try:
+            face.run(main())
+        except CheckpointError as error:
+            return [str(error)]
+        return []
 
     write(settings, 2)
     return deploy
@@ -61,8 +64,8 @@ def add_checkpoints(dsn, *schemas, text="1@people", name="mail"):
     query(dsn, "".join(map(for_each.format, schemas)))
 
 
-def schemas_in(warnings):
-    return [text.partition("The schema '")[2].partition("'")[0] for text in warnings]
+def schemas_in(errors):
+    return [re.search(r"give its store schema='(.*?)'", text)[1] for text in errors]
 
 
 @pytest.mark.parametrize(
@@ -70,21 +73,24 @@ def schemas_in(warnings):
     [(None, "second", {}), (None, "second", {"partitions": 2}), ('Bl"ue %s', None, {"standby": True})],
 )
 @pytest.mark.usefixtures("patient")
-def test_a_change_of_the_schema_is_warned_of_once(deploy, dsn, caplog, request, *, before, after, options):
+def test_a_change_of_the_schema_is_rejected(deploy, dsn, caplog, request, *, before, after, options):
     # The fixture cannot drop a schema whose name needs quotation marks.
     request.addfinalizer(lambda: query(dsn, SQL("DROP SCHEMA {} CASCADE").format(Identifier(before or after))))
     caplog.set_level(logging.INFO)
     assert deploy(before, **options) == []
-    (warning,) = deploy(after, **options)
-    assert warning == (
-        "listener 'mail' has no checkpoint, and starts at the beginning of 'people'. The schema "
-        f"'{before or 'public'}' has a checkpoint with this name for the same events. If the schema of the store was "
-        "changed, the listener does not continue from there: stop it, and restore the previous schema. If it has "
-        "written to the previous tables, also call rebuild(). If it is a new tenant or a new version of a read model, "
-        "with its own empty tables and no side effects, ignore this"
-    )
+    for _ in range(2):
+        assert schemas_in(deploy(after, **options)) == [before or "public"]
+    assert deploy(after, start=START, **options) == []
     assert caplog.text.count("has no checkpoint") == 1
     assert deploy(after, **options) == []
+
+
+@pytest.mark.parametrize(("other", "found"), [("north", []), ("public", ["public"])])
+@pytest.mark.usefixtures("patient")
+def test_a_schema_with_the_same_tables_is_a_tenant_unless_handlers_can_see_it(deploy, dsn, other, found):
+    add_checkpoints(dsn, other)
+    query(dsn, f"CREATE SCHEMA south; CREATE TABLE south.letters (); CREATE TABLE {other}.letters ()")
+    assert schemas_in(deploy("south")) == found
 
 
 @pytest.mark.usefixtures("patient")
@@ -98,21 +104,13 @@ def test_the_name_the_stream_and_the_filter_have_to_match(deploy, dsn):
     assert schemas_in(deploy("g", stream=ALL, filter=Filter.by_stream("pe"))) == ["f"]
 
 
-@pytest.mark.usefixtures("patient")
-def test_a_possible_rename_is_still_warned_of(deploy, dsn):
-    add_checkpoints(dsn, "public")
-    add_checkpoints(dsn, "second", name="letters")
-    rename, change = deploy("second")
-    assert ("the checkpoint 'letters'" in rename, "The schema 'public'" in change) == (True, True)
-
-
-def test_nothing_is_searched_outside_run_listeners(settings, dsn, caplog):
+def test_the_schemas_are_searched_outside_run_listeners_too(settings, dsn):
     add_checkpoints(dsn, "public")
     write(settings, 1)
     with blocking.open_connection(settings) as conn:
         store = OWN.store(dsn, schema="second")
-        blocking.Listener(conn, "people", lambda event, db: STOP, checkpoints=store, name="mail").run()
-    assert caplog.records == []
+        with pytest.raises(CheckpointError, match="in the schema 'public'"):
+            blocking.Listener(conn, "people", lambda event, db: STOP, checkpoints=store, name="mail").run()
 
 
 @pytest.mark.parametrize(("before", "last", "found"), [(19, "z", ["z"]), (20, "z", []), (30, "public", ["public"])])
@@ -187,7 +185,7 @@ def test_the_limits_of_the_search_do_not_apply_to_handlers(settings, dsn):
         shown.extend(db.fetchall("SELECT current_setting('statement_timeout'), current_setting('row_security')"))
 
     shown = []
-    add_checkpoints(dsn, "public")
+    add_checkpoints(dsn, "public", name="sales")
     write(settings, 1)
     with blocking.open_connection(settings) as conn:
         listener = blocking.Listener(conn, "people", handle, checkpoints=OWN.store(dsn, schema="new"), name="mail")
@@ -197,7 +195,8 @@ def test_the_limits_of_the_search_do_not_apply_to_handlers(settings, dsn):
 
 
 @pytest.mark.parametrize("options", [{}, {"partitions": 2}], ids=["plain", "partitions"])
-def test_the_listener_starts_although_the_schemas_cannot_be_listed(deploy, dsn, monkeypatch, options):
+def test_the_listener_starts_although_the_schemas_cannot_be_listed(deploy, dsn, monkeypatch, caplog, options):
     add_checkpoints(dsn, "public")
     monkeypatch.setattr(tables, "_OTHER_SCHEMAS", "SELECT 1 / 0 WHERE %s <> ''")
     assert deploy("new", **options) == []
+    assert "could not check whether its schema changed" in caplog.text

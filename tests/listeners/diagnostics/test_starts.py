@@ -1,18 +1,14 @@
 """The messages about `start` lead to the right data, and never tell a mailer to send everything again."""
 
-import logging
-
 import pytest
 
 from tests.support.helpers import new_events
-from tests.support.listening import listen, logged
-from tests.support.postgres import query
+from tests.support.listening import listen
 from trio_extreme import (
     ALL,
     END,
     START,
     InvalidArgument,
-    MemoryCheckpoints,
     Position,
     PostgresCheckpoints,
     ReadModelVersion,
@@ -113,36 +109,6 @@ async def test_a_new_version_with_a_later_start_warns_once(live_conn, dsn, seen,
     await work(listener(ReadModelVersion("people", "2")))
     (warning,) = late_starts(caplog)
     assert f"the new version of listener 'people' begins at start={shown}," in warning
-
-
-async def follow_advice_for_mailer(conn, seen, caplog, original, changed):
-    """Run a mailer, change it by mistake, and restore it as the WARNING says."""
-    await conn.append("people", new_events(1))
-    await work(listen(conn, seen, start=END, **original))
-    await conn.append("people", new_events(1))
-    async with run_listeners(mistaken := listen(conn, seen, start=END, **changed)):
-        await mistaken.reached(await conn.append("people", new_events(1)))
-    (warning,) = logged(caplog, logging.WARNING)
-    assert "rebuild" not in warning
-    assert "handles the events that it has skipped, and repeats those that it has handled since" in warning
-    await work(listen(conn, seen, start=END, **original))
-    assert seen.checkpoints == [2, 1, 2]
-
-
-async def test_a_renamed_mailer_is_not_told_to_rebuild(conn, seen, caplog):
-    original = {"checkpoints": MemoryCheckpoints(), "name": "mailer"}
-    await follow_advice_for_mailer(conn, seen, caplog, original, original | {"name": "receipts"})
-
-
-@pytest.mark.postgres
-@pytest.mark.slow
-async def test_a_mailer_in_another_schema_is_not_told_to_rebuild(live_conn, dsn, seen, caplog, monkeypatch):
-    for limit, seconds in ("_TIME", 60), ("_STATEMENT_TIME", 30):
-        monkeypatch.setattr(f"trio_extreme.checkpoints.sql.postgres.other_schemas.{limit}", seconds)
-    query(dsn, "CREATE SCHEMA second")
-    original = {"checkpoints": PostgresCheckpoints(dsn)}
-    changed = {"checkpoints": PostgresCheckpoints(dsn, schema="second")}
-    await follow_advice_for_mailer(live_conn, seen, caplog, original, changed)
 
 
 async def test_the_refusal_to_rebuild_from_the_end_warns_of_side_effects(conn, seen, clear, sqlite):

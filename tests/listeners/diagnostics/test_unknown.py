@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from tests.checkpoints.models import until
-from tests.listeners.diagnostics.test_projection_resets import links, run_to_end
+from tests.listeners.diagnostics.test_projection_resets import links, remove_witness, run_to_end
 from tests.support.helpers import new_events
 from tests.support.listening import listen, logged, running
 from trio_extreme import (
@@ -225,6 +225,7 @@ async def test_a_projection_that_cannot_be_compared_is_reported(conn, node, seen
     async with as_shop(node) as shop:
         await conn.append("large", links(12))
         await run_to_end(shop, seen, store)
+        await remove_witness(store, "large")
         await conn.append("large", links(12))
         await conn.set_metadata("large", StreamMetadata(max_count=3, acl=Acl(read_metadata=reader)))
         await run_to_end(shop, seen, store)
@@ -235,7 +236,6 @@ async def test_a_store_that_cannot_be_listed_is_reported(conn, seen, caplog, mon
     async def fail(*_):
         raise OSError
 
-    caplog.set_level(logging.INFO)
     monkeypatch.setattr(MemoryCheckpoints, "_load_all", fail)
     async with run_listeners(listen(conn, seen)):
         assert "could not check whether it was renamed: OSError" in caplog.text

@@ -8,9 +8,7 @@ from tests.support.helpers import new_events
 from trio_extreme import NewEvent, open_connection
 from trio_extreme.embedded import open_node
 
-AHEAD = "skips new events, because its checkpoint is past the server's end"
-OVERTAKEN = "has skipped events, because its checkpoint was past the server's end"
-OTHER_LOG = "has skipped events, because its checkpoint belonged to another log"
+MISFIT = "handles no events, because its checkpoint belongs to another log"
 
 
 class Servers:
@@ -35,6 +33,11 @@ class Servers:
     async def restore(self):
         await self.switch(self.restored)
 
+    async def overwrite(self, count=3):
+        """Append to the restored server, in such a way that new events take the positions of the lost ones."""
+        await self.writer.append("people", new_events(2))
+        return await self.grow(count)
+
     async def grow(self, count=3, stream="people"):
         """Append to the restored server. The events have another size than the lost ones, so their positions differ."""
         return await self.writer.append(stream, [NewEvent("New", b"x" * 41) for _ in range(count)])
@@ -49,8 +52,10 @@ async def open_servers(version, **options):
     ):
         servers = Servers(original, restored, writer)
         async with open_connection(original.settings, connect=servers.connect) as servers.conn:
-            for conn in (writer, servers.conn, servers.conn):
-                await conn.append("people", new_events(2))
+            kept = new_events(2)
+            await writer.append("people", kept)
+            await servers.conn.append("people", kept)
+            await servers.conn.append("people", new_events(2))
             with trio.fail_after(2000):  # noqa: ASYNC100 - the test waits
                 yield servers
 

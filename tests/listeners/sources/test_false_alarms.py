@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager, nullcontext
 import pytest
 import trio
 
-from tests.listeners.sources.restoring import AHEAD, OVERTAKEN, problem_of
+from tests.listeners.sources.restoring import MISFIT, problem_of
 from tests.support.apis import each_api
 from tests.support.helpers import new_events
 from tests.support.indexes import connect, follow, open_with_tcp
@@ -46,7 +46,7 @@ each_filter = pytest.mark.parametrize("filter", [None, PEOPLE], ids=["all", "fil
 async def test_a_subscription_continues_over_grpc_from_the_head_over_tcp(autojump_clock, version, filter, count):
     async with open_with_tcp(version) as (node, tcp), connect(node) as grpc:
         await tcp.append("people", new_events(count))
-        async with grpc.subscribe_all(after=await tcp.head(), filter=filter, on_ahead="raise") as events:
+        async with grpc.subscribe_all(after=await tcp.head(), filter=filter) as events:
             with pytest.raises(trio.TooSlowError), trio.fail_after(5):
                 await anext(events)
             await tcp.append("people", new_events(1))
@@ -64,7 +64,7 @@ async def test_other_positions_after_the_last_event_are_past_the_end(autojump_cl
         await store.store(ALL, text.format(end=end, inside=end - 7, far=end + 10_000) + "@$all")
         for call in ("catch_up", "run"):
             with pytest.raises(CheckpointBeyondEnd):
-                await getattr(listen(grpc, seen, checkpoints=store, on_ahead="raise", **LOG), call)()
+                await getattr(listen(grpc, seen, checkpoints=store, **LOG), call)()
 
 
 @each_version
@@ -82,7 +82,7 @@ async def test_the_progress_of_a_filter_can_name_a_hidden_event(autojump_clock, 
                     break
         assert await grpc.head() == head
         for selected in (None, PEOPLE):
-            assert await follow(grpc, selected, after=notice.position, on_ahead="raise") == []
+            assert await follow(grpc, selected, after=notice.position) == []
 
 
 @pytest.mark.parametrize(("status", "count"), [(Status.UNKNOWN, 1), (Status.UNAVAILABLE, 100)])
@@ -98,7 +98,7 @@ async def test_a_failing_server_does_not_disprove_a_checkpoint(autojump_clock, s
         head = await tcp.head()
         await store.store(ALL, f"{head}@$all")
         before_reads(node, fail)
-        await listen(grpc, seen, checkpoints=store, on_ahead="raise", **LOG).catch_up()
+        await listen(grpc, seen, checkpoints=store, **LOG).catch_up()
 
 
 async def test_a_log_that_grows_to_the_checkpoint_during_the_check_is_another_log(autojump_clock, store, seen):
@@ -113,7 +113,7 @@ async def test_a_log_that_grows_to_the_checkpoint_during_the_check_is_another_lo
         appends = [None, new_events(1)]
         before_reads(node, grow)
         with pytest.raises(CheckpointBeyondEnd):
-            await listen(grpc, seen, checkpoints=store, on_ahead="raise", **LOG).catch_up()
+            await listen(grpc, seen, checkpoints=store, **LOG).catch_up()
         assert await tcp.head() == head
 
 
@@ -136,10 +136,10 @@ async def test_the_alarm_ends_when_the_server_of_a_tcp_checkpoint_returns(autoju
         target = empty
         async with (
             open_connection(empty.settings.replace(grpc=True, port=empty.http_port), connect=dial) as grpc,
-            run_listeners(listen(grpc, seen, checkpoints=store, **LOG)) as service,
+            run_listeners(listen(grpc, seen, checkpoints=store, on_ahead="wait", **LOG)) as service,
         ):
             await trio.sleep(3)
-            assert problem_of(service) == AHEAD
+            assert problem_of(service) == MISFIT
             target = original
             empty.faults.kill_connections()
             await trio.sleep(5)
@@ -161,7 +161,7 @@ def test_a_read_model_moves_to_grpc_on_the_same_server_but_not_on_a_new_one(face
         return face.block(face.module.open_connection(server.settings.replace(**settings)))
 
     def read_model(conn):
-        options = {"checkpoints": store_class(place), "filter": PEOPLE, "on_ahead": "raise"}
+        options = {"checkpoints": store_class(place), "filter": PEOPLE}
         return face.module.Listener(conn, ALL, face.function(handle), **options)
 
     async def prepare(store):
@@ -202,7 +202,7 @@ async def test_a_start_at_one_address_waits_for_the_election(autojump_clock, grp
         cluster.resign(successor=node)
         await trio.sleep(delay)
         async with connect(node) if grpc else open_connection(node.settings, connect=node.connect) as conn:
-            await run_for(listen(conn, seen, checkpoints=store, on_ahead="raise"))
+            await run_for(listen(conn, seen, checkpoints=store))
     assert seen.checkpoints == [2]
 
 
@@ -224,7 +224,7 @@ async def test_a_restore_is_noticed_while_the_server_starts_and_writes_go_on(
         async with open_connection(settings, connect=node.connect) as conn:
             nursery.start_soon(write)
             with pytest.raises(CheckpointBeyondEnd), trio.fail_after(60):
-                await listen(conn, seen, checkpoints=store, on_ahead="raise").run()
+                await listen(conn, seen, checkpoints=store).run()
 
 
 # --- soft deletes
@@ -256,31 +256,21 @@ async def test_a_user_who_may_write_tells_a_soft_delete_from_a_reset(autojump_cl
         head = await admin.head()
         for call in (lambda listener: listener.catch_up(), run_for):
             with nullcontext() if count == 2 else pytest.raises(CheckpointBeyondEnd):
-                await call(listen(conn, seen, checkpoints=store, on_ahead="raise"))
+                await call(listen(conn, seen, checkpoints=store))
         assert await admin.head() == head
 
 
 @pytest.mark.parametrize(("permissions", "read_only"), [([], False), (["$w"], True)])
-async def test_a_user_who_may_only_read_is_told_what_to_grant(autojump_clock, permissions, read_only, store, seen):
-    async with after_deletion(store, 2, *permissions, read_only=read_only) as (admin, conn):
-        listener = listen(conn, seen, checkpoints=store, on_ahead="raise")
-        for call in (listener.catch_up, listener.run):
-            with pytest.raises(CheckpointBeyondEnd, match="read_metadata"):
-                await call()
-        await grant(admin, "$mr")
-        async with run_listeners(listener):
-            await listener.catch_up()
-
-
-@pytest.mark.parametrize(("count", "problem", "handled"), [(2, None, [2, 3, 4]), (0, OVERTAKEN, [2])])
-async def test_new_events_show_whether_any_were_skipped(autojump_clock, count, problem, handled, store):
-    seen = Seen()
-    async with (
-        after_deletion(store, count) as (admin, conn),
-        run_listeners(listen(conn, seen, checkpoints=store)) as service,
-    ):
-        await trio.sleep(3)
-        assert "read_metadata" in problem_of(service)
-        await admin.append("people", new_events(3))
-        await trio.sleep(3)
-        assert (problem_of(service), seen.checkpoints) == (problem, handled)
+@pytest.mark.parametrize("count", [0, 2], ids=["lost", "deleted"])
+async def test_for_a_user_who_may_only_read_the_next_event_decides(
+    autojump_clock, permissions, read_only, count, *, store, seen
+):
+    async with after_deletion(store, count, *permissions, read_only=read_only) as (admin, conn):
+        with nullcontext() if count else pytest.raises(CheckpointBeyondEnd, match="rebuild"):
+            async with run_listeners(listener := listen(conn, seen, checkpoints=store)) as service:
+                await listener.catch_up()
+                await trio.sleep(3)
+                assert (problem_of(service), service.is_ready) == (None, True)
+                await admin.append("people", new_events(3))
+                await trio.sleep(3)
+    assert seen.checkpoints == ([2, 3, 4] if count else [])

@@ -5,6 +5,7 @@ from itertools import product
 from random import Random
 from typing import NamedTuple
 from unittest.mock import patch
+from uuid import NAMESPACE_OID, uuid5
 
 import pytest
 import trio
@@ -27,9 +28,6 @@ from trio_extreme import (
 KEPT = 4
 NEW = 12
 VERSIONS = {"tcp": ("5.0.11", "22.10", "23.10"), "grpc": ("22.10", "23.10", "26.1")}
-QUIET = 20
-"""Seconds until the first write. A log that has grown past the checkpoint cannot be told from the original."""
-HARMLESS = "unnoticed, but nothing skipped"
 ROUTES = ("node", "seeds", "seeds-follower", "address-leader", "address-follower", "address-follower-read")
 """How the listener connects. `address-…` is one address, such as a load balancer's, of a node with that future role."""
 
@@ -45,6 +43,8 @@ class Case(NamedTuple):
     leaderless: float = 3
     #: If nothing is lost, the listener's follower lacks the last events for this many seconds.
     lag: float = 0
+    #: Seconds until the first write. With 0, the new log can pass the checkpoint before the listener sees it.
+    quiet: float = 20
     version: str = "23.10"
     seed: int = 0
 
@@ -70,21 +70,21 @@ async def open_servers(stack, case):
     return cluster, cluster.nodes
 
 
-async def write(case, servers, nodes, kind, count):
+async def write(case, servers, nodes, kind, numbers):
     async with open_connection(settings_of(case, nodes, "node"), connect=servers.connect) as conn:
-        for _ in range(count):
-            await conn.append("order-1", NewEvent(kind, b"x" * 20))
+        for number in numbers:
+            await conn.append("order-1", NewEvent(kind, b"x" * 20, id=uuid5(NAMESPACE_OID, f"{kind} {number}")))
 
 
 async def restore(case, old_nodes, new, new_nodes):
     """Give the new servers the events that are kept, stop the old ones, and restart the new ones."""
     is_cluster = case.route != "node"
-    await write(case, new, new_nodes, "Old", KEPT - 2)
+    await write(case, new, new_nodes, "Old", range(KEPT - 2))
     await trio.sleep(1)
     if is_cluster and case.lag:
         for follower in new_nodes[1:]:
             new.lag(follower, case.leaderless + case.lag)
-    await write(case, new, new_nodes, "Old", 2)
+    await write(case, new, new_nodes, "Old", range(KEPT - 2, KEPT))
     await trio.sleep(0.1)
     for node in old_nodes:
         node.faults.kill()
@@ -115,7 +115,7 @@ async def play(case):
         with scope:
             try:
                 async with open_connection(settings_of(case, old_nodes, case.route), connect=connect) as conn:
-                    await Listener(conn, stream, handle, filter=wanted, checkpoints=store, on_ahead="raise").run()
+                    await Listener(conn, stream, handle, filter=wanted, checkpoints=store).run()
             except* TrioExtremeError as group:
                 errors.append(group.exceptions[0])
 
@@ -124,7 +124,7 @@ async def play(case):
         new, new_nodes = await open_servers(stack, case)
         nursery = await stack.enter_async_context(trio.open_nursery())
         current = old
-        await write(case, old, old_nodes, "Old", KEPT + case.lost)
+        await write(case, old, old_nodes, "Old", range(KEPT + case.lost))
         nursery.start_soon(listen, first := trio.CancelScope())
         await trio.sleep(5)
         assert seen.count("Old") == KEPT + case.lost, (seen, errors)
@@ -144,8 +144,8 @@ async def play(case):
         if case.when == "after":
             await trio.sleep(8)
             nursery.start_soon(listen, trio.CancelScope())
-        await trio.sleep(QUIET)
-        await write(case, new, new_nodes, "New", NEW)
+        await trio.sleep(case.quiet)
+        await write(case, new, new_nodes, "New", range(NEW))
         await trio.sleep(15 + (case.lag and case.leaderless + case.lag))
         nursery.cancel_scope.cancel()
     return judge(case, seen, errors)
@@ -153,13 +153,11 @@ async def play(case):
 
 def judge(case, seen, errors):
     if errors:
-        # A position inside a record stops a listener with `ServerError`.
-        if not isinstance(errors[0], CheckpointError) and "cannot be read at" not in str(errors[0]):
+        if not isinstance(errors[0], CheckpointError):
             return f"error {type(errors[0]).__name__}"
         return "right" if case.lost else "false stop"
     if case.lost:
-        # The record with which a leader takes office can fill the log up to the checkpoint.
-        return "missed" if seen.count("New") < NEW else HARMLESS
+        return "missed"
     return "right" if (seen.count("Old"), seen.count("New")) == (KEPT, NEW) else "stalled"
 
 
@@ -189,6 +187,7 @@ def draw(seed):
             when=random.choice(("before", "after", "through")),
             leaderless=random.choice((1, 3, 7, 90)),
             lag=0 if lost else random.choice((0, 4, 15)),
+            quiet=random.choice((0, 20)),
             version=random.choice(VERSIONS[protocol]),
             seed=random.randrange(10**6),
         )
@@ -199,4 +198,4 @@ def draw(seed):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 8))])
 def test_no_event_is_skipped_and_no_alarm_is_false(seed):
-    assert [(found, case) for case in draw(seed) if (found := verdict(case)) not in ("right", HARMLESS)] == []
+    assert [(found, case) for case in draw(seed) if (found := verdict(case)) != "right"] == []

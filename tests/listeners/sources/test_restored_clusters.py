@@ -1,4 +1,4 @@
-"""With `on_ahead="raise"`, a follower or a missing leader hides no restore, and a follower that lags stops nothing."""
+"""A follower or a missing leader hides no restore, and a follower that lags stops nothing."""
 
 import logging
 from contextlib import asynccontextmanager
@@ -10,7 +10,7 @@ import trio
 
 from tests.bridge.using import AIO, BLOCKING
 from tests.checkpoints.models import PostgresModel
-from tests.listeners.sources.restoring import AHEAD, OVERTAKEN, alarms, open_servers, problem_of
+from tests.listeners.sources.restoring import open_servers, problem_of
 from tests.support.database_clock import jumping_between_statements
 from tests.support.helpers import new_events
 from tests.support.listening import listen, run_for, running
@@ -23,7 +23,6 @@ from trio_extreme import (
     Filter,
     ListenerState,
     MemoryCheckpoints,
-    NewEvent,
     Position,
     Settings,
     open_connection,
@@ -116,7 +115,7 @@ async def strict(conn, handle, checkpoint=None, **options):
     name = options.get("stream", "people")
     store = options.setdefault("checkpoints", MemoryCheckpoints())
     await store.store(name, LOST[name] if checkpoint is None else f"{checkpoint}@{name}")
-    return listen(conn, handle, on_ahead="raise", **options)
+    return listen(conn, handle, **options)
 
 
 async def stays_on_follower(conn, scene):
@@ -164,8 +163,8 @@ async def test_a_hundred_subscriptions_share_one_connection_and_the_credentials(
     async with scene.open(username="", password="", get_credentials=get_credentials) as conn:
         async with trio.open_nursery() as nursery:
             for _ in range(50):
-                nursery.start_soon(follow, conn.subscribe("people", after=9, on_ahead="raise"))
-                nursery.start_soon(follow, conn.subscribe_all(after=Position(90000, 90000), on_ahead="raise"))
+                nursery.start_soon(follow, conn.subscribe("people", after=9))
+                nursery.start_soon(follow, conn.subscribe_all(after=Position(90000, 90000)))
         assert (len(scene.streams_to_leader), len(calls)) == (1, 1)
         assert await stays_on_follower(conn, scene)
 
@@ -190,7 +189,7 @@ async def test_the_furthest_partition_counts_on_a_follower(scene, dsn, is_lost, 
         await model.insert(event, db)
 
     def replica(conn, handle):
-        options = {"partitions": 2, "key": lambda event: event.number, "on_ahead": "raise"}
+        options = {"partitions": 2, "key": lambda event: event.number}
         return listen(conn, handle, checkpoints=model.store(), **options)
 
     model = PostgresModel(dsn)
@@ -224,7 +223,7 @@ async def test_a_listener_on_a_follower_raises_in_each_api(face, grpc, store):
 
     async def main():
         async with face.block(face.module.open_connection(scene.settings_of(scene.follower))) as conn:
-            listener = face.module.Listener(conn, "people", face.function(handle), checkpoints=store, on_ahead="raise")
+            listener = face.module.Listener(conn, "people", face.function(handle), checkpoints=store)
             with pytest.raises(CheckpointBeyondEnd):
                 await face.do(listener.run())
 
@@ -270,14 +269,6 @@ async def test_an_unreachable_leader_is_asked_again(scene, seen, source, obstacl
         assert len(warnings_with(caplog, "continues without knowing")) == 5
         scene.obstacle = None
     assert "secret" not in caplog.text
-
-
-async def test_by_default_the_leader_is_not_visited(scene, caplog):
-    written = await scene.lag(5)
-    async with scene.open() as conn, conn.subscribe("people", after=written.last) as events:
-        await scene.append(1)
-        assert (await anext(events)).number == 6
-    assert (scene.streams_to_leader, warnings_with(caplog, "")) == ([], [])
 
 
 async def test_closing_the_connection_ends_the_visit(scene, seen, caplog):
@@ -350,18 +341,6 @@ async def after_losing_the_last_event(version, store):
 @pytest.mark.parametrize("source", [LOG, FILTERED], ids=["log", "filtered"])
 async def test_the_loss_of_only_the_event_at_the_checkpoint_is_noticed(autojump_clock, version, source, seen, store):
     async with after_losing_the_last_event(version, store) as servers:
-        listener = listen(servers.conn, seen, checkpoints=store, on_ahead="raise", **source)
+        listener = listen(servers.conn, seen, checkpoints=store, **source)
         await expect_raise(listener.catch_up)
         await expect_raise(listener.run)
-
-
-@pytest.mark.parametrize("version", ["4.1.1", "26.1"])
-async def test_by_default_the_one_skipped_event_is_reported(autojump_clock, version, seen, store, caplog):
-    async with (
-        after_losing_the_last_event(version, store) as servers,
-        run_listeners(listen(servers.conn, seen, checkpoints=store, **LOG)) as service,
-    ):
-        assert problem_of(service) == AHEAD
-        await servers.writer.append("people", NewEvent("New"))
-        await trio.sleep(2)
-        assert (problem_of(service), alarms(caplog)) == (OVERTAKEN, ["WARNING", "ERROR"])

@@ -39,7 +39,7 @@ def index(monkeypatch):
 )
 async def test_a_listener_waits_for_its_index(conn, node, seen, *, restarts, select, name, monkeypatch, caplog):
     index = UserIndex(monkeypatch, name)
-    listener = listen(conn, seen, ALL, filter=select(name), on_ahead="raise")
+    listener = listen(conn, seen, ALL, filter=select(name))
     async with run_listeners(listener) as service:
         # The restart and the longest random delay before the next attempt to connect take six seconds together.
         for count, (seconds, warnings) in enumerate([(70, 2), (10, 1)], 1):
