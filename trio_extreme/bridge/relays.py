@@ -28,7 +28,6 @@ from trio_extreme.checkpoints.base import Checkpoints, is_uninstantiated
 from trio_extreme.checkpoints.drivers.framework import FrameworkTransaction, Hook, Tolerated
 from trio_extreme.checkpoints.sql.session import CLEANUP_TIME
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
-from trio_extreme.listeners.contexts import run_in
 from trio_extreme.listeners.handlers import (
     STOP,
     CombinedHandlers,
@@ -40,6 +39,7 @@ from trio_extreme.listeners.handlers import (
 from trio_extreme.listeners.handlers.base import Plan
 from trio_extreme.model.events import Event
 from trio_extreme.model.user_functions import signature_of
+from trio_extreme.net.contexts import run_in
 
 
 @dataclass(frozen=True, slots=True, repr=False)

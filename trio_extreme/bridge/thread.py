@@ -29,7 +29,7 @@ import trio
 from trio_extreme.bridge.clock import RealClock
 from trio_extreme.bridge.forks_and_greenlets import Sockets, discard_inherited_workers, find_obstacle
 from trio_extreme.bridge.wakeup_socket import WakeupSocket
-from trio_extreme.listeners.contexts import run_in
+from trio_extreme.net.contexts import run_in
 
 logger = logging.getLogger("trio_extreme.connection")
 

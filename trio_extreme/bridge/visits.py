@@ -16,8 +16,8 @@ from types import CoroutineType
 from typing import Any, Protocol
 
 from trio_extreme.bridge.clock import now
-from trio_extreme.listeners.contexts import run_in
 from trio_extreme.listeners.handlers import STOP, check_parameters
+from trio_extreme.net.contexts import run_in
 from trio_extreme.reading.readers import TURN
 
 
