@@ -8,7 +8,7 @@ from tests.support.logs import LOGS, START, YES, Choices, Log, at, inclusive, po
 from tests.tcp.coding import payload_of, read_answer
 from trio_extreme.model.events import Events, LogEvent
 from trio_extreme.model.values import Position
-from trio_extreme.operations.reading import LogPage
+from trio_extreme.operations.reading import LAST, LogPage, ReadAll
 from trio_extreme.operations.subscribing import Confirmation
 from trio_extreme.reading.catch_up_position import FilteredCatchUpPosition, LogCatchUpPosition, StreamCatchUpPosition
 from trio_extreme.wire import schema
@@ -127,8 +127,8 @@ def test_the_probe_shows_whether_a_position_is_past_the_end(checkpoint, reported
     end = schema.ReadAllEventsCompleted(
         commit_position=110, prepare_position=110, next_commit_position=110, next_prepare_position=110
     )
-    assert schema.ReadAllEvents.FromString(payload_of(position.probe())).require_master
-    page = read_answer(position.probe(), end.SerializeToString())
+    probe = ReadAll(Position(LAST, LAST), 1, backwards=False, resolve_links=False, require_master=True)
+    page = read_answer(probe, end.SerializeToString())
     assert position.ahead_of(page) == (reported and (checkpoint, reported))
 
 
