@@ -1,4 +1,4 @@
-"""A restore keeps and reports a group's later start, which can come from the operator or from a backup of 0.7.0."""
+"""A restore fails if a group starts later on the target, which the operator or an incomplete backup can cause."""
 
 import pytest
 
@@ -40,6 +40,12 @@ def restore(server, backup, *options):
     return result.err
 
 
+def assert_restore_fails(server, backup):
+    result = run("import --restore --url", url_of(server), stdin=backup)
+    assert result.code == 1
+    assert "delete the group on the target" in result.err
+
+
 def first_delivered(server, stream):
     async def receive(conn, _):
         async with conn.subscribe_persistent(stream, "g", in_flight=100) as events:
@@ -51,19 +57,20 @@ def first_delivered(server, stream):
 
 
 @pytest.mark.parametrize("stream", ["orders", ALL])
-def test_a_start_from_a_backup_without_the_creation_is_reported_with_a_remedy(new, backup, stream):
+def test_a_start_from_a_backup_without_the_creation_is_refused_with_a_remedy(new, backup, stream):
     lines = backup.splitlines(keepends=True)
     restore(new, "".join(line for line in lines if "$export-hidden-$persistent" not in line), "--partial")
     assert first_delivered(new, stream) == 3
-    assert "delete the group on the target" in restore(new, backup)
-    use(new, lambda conn, _: conn.delete_persistent(stream, "g"))
+    assert_restore_fails(new, backup)
+    for name in "gh":
+        use(new, lambda conn, _, name=name: conn.delete_persistent(stream, name))
     restore(new, backup)
     assert first_delivered(new, stream) == 1
 
 
 def test_a_group_that_the_operator_has_created_beforehand_keeps_its_start(new, backup):
     use(new, lambda conn, _: conn.create_persistent("orders", "g", PersistentSettings(start_from=3)))
-    restore(new, backup)
+    assert_restore_fails(new, backup)
     assert first_delivered(new, "orders") == 3
 
 
@@ -82,5 +89,5 @@ def test_a_start_that_the_operator_has_raised_stays(new, backup, how):
     use(new, raise_start)
     if how == "update and scavenge":
         assert run("scavenge --url", url_of(new)).code == 0
-    assert "keeps its start on the target" in restore(new, backup)
+    assert_restore_fails(new, backup)
     assert first_delivered(new, "orders") == 3
