@@ -1,6 +1,9 @@
 import pytest
 from hypothesis import given, strategies as st
 
+from tests.support.helpers import new_events
+from trio_extreme import AccessDenied, Credentials, NewEvent, open_connection
+from trio_extreme.embedded import open_node
 from trio_extreme.embedded.storage.metadata import (
     NO_METADATA,
     Metadata,
@@ -74,3 +77,17 @@ def test_random_bytes_raise_nothing(data):
 def test_lenient_json_has_arrays_words_and_escapes_but_needs_colons_and_commas():
     assert with_truncate_before(rb"{a:[null,'\u0041\n',[],],}", 1) == rb'{"a":[null,"A\n",[]],"$tb":1}'
     assert with_truncate_before(b"{a 1}", 1) is with_truncate_before(b"{a:[1 2]}", 1) is None
+
+
+@pytest.mark.parametrize(
+    "member", [b'"a":+1', b'"a":1_0', b'"a":-0x1', b'"a":inf', rb'"a":"\x"', rb"'a':'\u12'", b"a-b.c:1", b'"a":[01.5]']
+)
+async def test_a_file_keeps_an_acl_and_a_limit_whose_spelling_only_the_node_reads(member, tmp_path):
+    metadata = NewEvent("$metadata", b'{"$maxCount":002,"$acl":{"$r":"$admins"},%s}' % member, is_json=True)
+    async with open_node(path=tmp_path / "node.db") as node, open_connection(node.settings) as conn:
+        await conn.append("people", new_events(5))
+        await conn.append("$$people", metadata)
+    async with open_node(path=tmp_path / "node.db") as node, open_connection(node.settings) as conn:
+        assert [event.number async for event in conn.read_stream("people")] == [3, 4]
+        with pytest.raises(AccessDenied):
+            await conn.read_event("people", 4, credentials=Credentials("ops", "changeit"))
