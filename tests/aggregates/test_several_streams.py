@@ -22,6 +22,7 @@ from tests.aggregates.accounts import (
     warnings_in,
     withdraw,
 )
+from tests.support.no_answer import NO_ANSWER
 from trio_extreme import (
     ANY,
     NO_STREAM,
@@ -35,7 +36,6 @@ from trio_extreme import (
     open_connection,
 )
 from trio_extreme.embedded import open_cluster, open_node
-from trio_extreme.errors import TemporaryError
 from trio_extreme.grpc.calls import prefixed
 from trio_extreme.grpc.messages import streams_v2
 from trio_extreme.messages import Command
@@ -237,7 +237,7 @@ async def test_a_function_that_hangs_is_logged_once_with_its_streams(conn, caplo
 
 async def test_timeouts_do_not_add_up_along_a_chain_of_streams(node):
     async def send(source, target):
-        with pytest.raises(TemporaryError):
+        with pytest.raises(NO_ANSWER):
             await pay(accounts, source, target, never)
 
     async with open_connection(node.settings.replace(operation_timeout=2), connect=node.connect) as conn:

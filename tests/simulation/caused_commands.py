@@ -14,8 +14,8 @@ from random import Random
 
 import trio
 
+from tests.support.no_answer import NO_ANSWER
 from trio_extreme import Aggregates, Connection, Decision, Event, NewEvent, TooManyConflicts
-from trio_extreme.operations.base import NO_ANSWER
 
 WALLETS = ("wallet-0", "wallet-1", "wallet-2")
 _FUNDS = 10

@@ -27,11 +27,11 @@ from tests.simulation.day import LOGINS, Day, wall_clock
 from tests.simulation.elections import ELECTIONS, ROUTES, DayOfElections
 from tests.simulation.stalled_commands import STALLED, StallCheck
 from tests.support.helpers import assert_nothing_left
+from tests.support.no_answer import NO_ANSWER
 from tests.support.service_user import ADMIN, USERS
 from trio_extreme import ANY, Aggregates, Connection, Decision, EventTypes, StreamDeleted, TooManyConflicts
 from trio_extreme.embedded import Node, open_cluster
 from trio_extreme.net.nursery import open_plain_nursery
-from trio_extreme.operations.base import NO_ANSWER
 
 _ACCOUNTS = ("account-0", "account-1", "account-2")
 _TIMEOUT = 10

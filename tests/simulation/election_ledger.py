@@ -13,6 +13,7 @@ from uuid import UUID
 import trio
 
 from tests.simulation.trace import Trace
+from tests.support.no_answer import NO_ANSWER
 from trio_extreme import (
     ANY,
     Admin,
@@ -26,7 +27,6 @@ from trio_extreme import (
     WrongExpectedVersion,
 )
 from trio_extreme.embedded.storage.store import Store
-from trio_extreme.operations.base import UNAVAILABLE
 
 
 @dataclass(eq=False)
@@ -101,7 +101,7 @@ class ElectionLedger:
                 parts[index].is_left_out = True
                 self._end(parts[index], failure.error)
             is_blocked = failure.in_doubt or max(written, default=-1) > failure.not_written[0]
-            if not (is_blocked and isinstance(failure.error, (*UNAVAILABLE, OutcomeUnknown))):
+            if not (is_blocked and isinstance(failure.error, NO_ANSWER)):
                 self._trace.problem(f"append_many gave up without need: {failure}")
         for index, result in written.items():
             self._end(parts[index], result)
