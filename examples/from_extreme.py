@@ -61,7 +61,6 @@ async def live(conn: Connection, places: Path) -> None:
         handlers,
         checkpoints=FileCheckpoints(places),
         name="people",
-        on_ahead="raise",
         caught_up=caught_up,
         page_size=1000,
     )

@@ -37,9 +37,7 @@ async def count(events: list[Event], db: SqliteTransaction) -> None:
 def make_listener(conn: Connection, path: Path) -> Listener:
     """Return a listener that keeps the totals in this file."""
     store = SqliteCheckpoints(path, setup=SETUP)
-    return Listener(
-        conn, "orders", count, checkpoints=store, name="orders", batch=500, on_ahead="raise", on_error=DeadLetter()
-    )
+    return Listener(conn, "orders", count, checkpoints=store, name="orders", batch=500, on_error=DeadLetter())
 
 
 def totals(path: Path) -> dict[str, int]:

@@ -1,4 +1,4 @@
-"""A listener without a checkpoint does not start if another schema has one, because it would handle all events again."""
+"""A listener without a checkpoint does not start if another schema has one, because it would repeat all events."""
 
 import logging
 import re

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 
 import trio
 
+from tests.documents.upgrade_steps import code_in_step
 from tests.released.programs import COMMITS, RELEASES, ROOT
 from tests.released.replica import LISTENERS
 from tests.support.reaper import tie_to_this_process
@@ -54,6 +55,8 @@ class Deployment:
     def __init__(self, conn, url, db, dsn, *, postgres, old_package, folder):
         self.db = db
         self.running = []
+        #: The listeners that each replica runs.
+        self.listeners = list(LISTENERS)
         self._conn = conn
         self._url = url
         self._dsn = dsn
@@ -70,7 +73,9 @@ class Deployment:
         self._started += 1
         name = f"{release}-{self._started}"
         output = self._folder / f"{name}.out"
-        arguments = json.dumps([name, self._url, self._dsn, version, stream, store_timeout, has_own_versions])
+        arguments = json.dumps(
+            [name, self._url, self._dsn, version, stream, store_timeout, has_own_versions, self.listeners]
+        )
         with output.open("wb") as stdout:
             # Python looks in the current folder first, so the child finds that package and today's tests.
             process = await trio.lowlevel.open_process(
@@ -97,6 +102,15 @@ class Deployment:
             await replica.process.stdin.aclose()
             await replica.process.wait()
         self.running.remove(replica)
+
+    def remove_ids(self, *schemas):
+        """Follow the changelog's step for going back to 0.14."""
+        assert self.running == []
+        (statement,) = [code for code in code_in_step("You go back to 0.14") if "regexp_replace" in code]
+        for schema in schemas:
+            with self.db.transaction():
+                self.db.execute(f"SET LOCAL search_path = {schema}")
+                self.db.execute(statement)
 
     @contextmanager
     def frozen(self, replica):
@@ -145,7 +159,7 @@ class Deployment:
 
     def has_dead_letters(self, schema, per_listener):
         found = self.column(f"SELECT listener FROM {schema}.trio_extreme_dead_letters")
-        return sorted(found) == sorted([*LISTENERS] * per_listener)
+        return sorted(found) == sorted(self.listeners * per_listener)
 
     def who_applied(self, schema, stream, number):
         sql = f"SELECT DISTINCT replica FROM {schema}.applied WHERE stream = %s AND number = %s"
@@ -160,5 +174,5 @@ class Deployment:
         for key, rows in found.items():
             assert rows == [(number, half) for number in range(len(rows) // 2) for half in (1, 2)], f"{key}: {rows}"
         return all(
-            len(found[name, stream]) == 2 * count for name in LISTENERS for stream, count in self._written.items()
+            len(found[name, stream]) == 2 * count for name in self.listeners for stream, count in self._written.items()
         )

@@ -76,7 +76,7 @@ def own_version(listener, version):
     return ReadModelVersion(listener.replace("-", "_"), version)
 
 
-async def serve(replica, url, dsn, version, stream, *, store_timeout, has_own_versions):
+async def serve(replica, url, dsn, version, stream, *, store_timeout, has_own_versions, names):
     gates = defaultdict(asyncio.Event)
 
     async def wait_at(gate, name):
@@ -104,12 +104,13 @@ async def serve(replica, url, dsn, version, stream, *, store_timeout, has_own_ve
     stores = dict.fromkeys(LISTENERS, make_store(version=model))
     if has_own_versions:
         stores = {name: make_store(version=own_version(name, version)) for name in LISTENERS}
-    common = {"standby": True, "on_error": DeadLetter(), "on_ahead": "raise"}
+    common = {"standby": True, "on_error": DeadLetter()}
     if stream == ALL:
         common["filter"] = Filter.by_stream("orders-")
     listeners = [
         aio.Listener(conn, stream, handlers_of(name, style), name=name, checkpoints=stores[name], **common, **options)
         for name, (style, options) in LISTENERS.items()
+        if name in names
     ]
     lines = asyncio.StreamReader()
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
@@ -120,5 +121,5 @@ async def serve(replica, url, dsn, version, stream, *, store_timeout, has_own_ve
 
 
 if __name__ == "__main__":
-    *arguments, seconds, has_own_versions = json.loads(sys.argv[1])
-    asyncio.run(serve(*arguments, store_timeout=seconds, has_own_versions=has_own_versions))
+    *arguments, seconds, has_own_versions, names = json.loads(sys.argv[1])
+    asyncio.run(serve(*arguments, store_timeout=seconds, has_own_versions=has_own_versions, names=names))

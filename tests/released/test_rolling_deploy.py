@@ -1,6 +1,7 @@
 """Replicas of the previous release and of today's package share a database, and apply each event exactly once.
 
-Neither release may end a session of a healthy replica.
+Neither release may end a session of a healthy replica. 0.14 cannot read today's checkpoints, so the deploys follow the
+steps of the changelog, and only replicas of today's package handle events side by side.
 """
 
 import compileall
@@ -13,7 +14,7 @@ import trio
 
 from tests.proxies.conftest import certificate
 from tests.proxies.running import haproxy_lines, run_haproxy
-from tests.released.deployment import LOG_LINE_PREFIX, NEW, OLD, Deployment, previous_release
+from tests.released.deployment import LOG_LINE_PREFIX, NEW, OLD, PATIENCE, Deployment, previous_release
 from tests.released.programs import extract
 from tests.released.replica import LISTENERS
 from tests.support.postgres import dsn, pgbouncer, query, running_postgres
@@ -26,6 +27,7 @@ __all__ = ["certificate", "dsn", "pgbouncer"]
 pytestmark = [pytest.mark.long, pytest.mark.postgres]
 
 PARTITIONED = [name for name, (_, options) in LISTENERS.items() if "partitions" in options]
+PLAIN = [name for name in LISTENERS if name not in PARTITIONED]
 STREAMS = [f"orders-{number}" for number in range(6)]
 RACED = "orders-raced"
 MAX_CONNECTIONS = 300
@@ -44,7 +46,6 @@ BLOCKED = """
 """
 
 each_route = pytest.mark.parametrize("route", ["direct", "pgbouncer"])
-each_order = pytest.mark.parametrize("releases", [(OLD, NEW), (NEW, OLD)], ids=["old_first", "new_first"])
 
 
 @pytest.fixture(scope="module")
@@ -114,40 +115,57 @@ async def keep_writing(service, done):
         await trio.sleep(1)
 
 
-async def replace(service, outgoing, release, end):
-    """Replace a replica that has dead letters with one of the same version of the read model."""
-    stream = f"orders-of-{outgoing.name}"
-    await service.write(stream, fails_in=outgoing.name)
+async def leave_dead_letters(service, replica):
+    """Return a stream whose events fail in a replica, and so wait for its successor."""
+    stream = f"orders-of-{replica.name}"
+    await service.write(stream, fails_in=replica.name)
     await service.write(stream)
-    await service.until(service.has_dead_letters, outgoing.schema, 2)
+    await service.until(service.has_dead_letters, replica.schema, 2)
+    return stream
 
-    incoming = await service.start(release, version="1")
-    await service.until(service.has_applied, incoming, PARTITIONED)
-    # The releases respect each other's locks.
-    assert [name for name in LISTENERS if service.has_applied(incoming, [name])] == PARTITIONED
-    await end(outgoing)
-    await service.until(service.has_dead_letters, incoming.schema, 0)
-    assert service.who_applied(incoming.schema, stream, 0) == [incoming.name]
-    return incoming
+
+async def expect_takeover(service, replica, stream):
+    await service.until(service.has_applied, replica, service.listeners)
+    await service.until(service.has_dead_letters, replica.schema, 0)
+    assert service.who_applied(replica.schema, stream, 0) == [replica.name]
 
 
 @pytest.mark.parametrize("protocol", ["grpc"])
+@pytest.mark.parametrize("has_partitions", [False, True], ids=["standby", "partitions"])
 @each_route
-async def test_deploys_and_rollbacks_during_writes(service):
+async def test_deploys_and_rollbacks_during_writes(service, has_partitions):
+    service.listeners = list(LISTENERS) if has_partitions else PLAIN
     done = trio.Event()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(keep_writing, service, done)
         old = await service.start(OLD, version="1")
-        await service.until(service.has_applied, old, LISTENERS)
-        new = await replace(service, old, NEW, service.stop)
-        old = await replace(service, new, OLD, service.kill)
+        await service.until(service.has_applied, old, service.listeners)
+        old_standby = await service.start(OLD, version="1")
+        await service.stop(old_standby)
+        stream = await leave_dead_letters(service, old)
+        if has_partitions:
+            await service.stop(old)
+        new = await service.start(NEW, version="1")
+        if not has_partitions:
+            # The releases respect each other's locks.
+            await trio.sleep(3)
+            assert not any(service.has_applied(new, [name]) for name in PLAIN)
+            await service.stop(old)
+        await expect_takeover(service, new, stream)
 
+        stream = await leave_dead_letters(service, new)
+        await service.kill(new)
+        service.remove_ids(new.schema)
+        old = await service.start(OLD, version="1")
+        await expect_takeover(service, old, stream)
+
+        # A new version has checkpoints of its own, so its deploy and its rollback need no step.
         new = await service.start(NEW, version="2")
-        await service.until(service.has_applied, new, LISTENERS)
+        await service.until(service.has_applied, new, service.listeners)
         await service.stop(old)
         await service.write("orders-missed", 5)
         old = await service.start(OLD, version="1")
-        await service.until(service.has_applied, old, LISTENERS)
+        await service.until(service.has_applied, old, service.listeners)
         done.set()
 
     for replica in new, old:
@@ -155,6 +173,21 @@ async def test_deploys_and_rollbacks_during_writes(service):
         await service.stop(replica)
         assert service.is_complete(replica.schema)
         assert service.has_dead_letters(replica.schema, 0)
+
+
+@pytest.mark.parametrize("protocol", ["tcp"])
+@pytest.mark.parametrize("route", ["direct"])
+async def test_an_old_replica_that_sees_a_new_checkpoint_exits_and_harms_no_data(service):
+    old = await service.start(OLD)
+    await write_until_applied(service, old, LISTENERS)
+    new = await service.start(NEW)
+    service.running.remove(old)
+    await write_until_applied(service, new, LISTENERS)
+    with trio.fail_after(PATIENCE):
+        assert await old.process.wait() == 1
+    await old.process.stdin.aclose()
+    await service.stop(new)
+    assert service.is_complete("public")
 
 
 async def stall(service, active, standby, gate, places):
@@ -177,11 +210,10 @@ async def write_until_applied(service, replica, listeners):
 @needs_signals
 @pytest.mark.parametrize("protocol", ["tcp"])
 @each_route
-@each_order
-async def test_a_slow_replica_keeps_its_sessions_and_a_frozen_one_is_replaced(service, releases):
-    active = await service.start(releases[0], store_timeout=TIMEOUT)
+async def test_a_slow_replica_keeps_its_sessions_and_a_frozen_one_is_replaced(service):
+    active = await service.start(NEW, store_timeout=TIMEOUT)
     await write_until_applied(service, active, LISTENERS)
-    standby = await service.start(releases[1], store_timeout=TIMEOUT)
+    standby = await service.start(NEW, store_timeout=TIMEOUT)
     await write_until_applied(service, standby, PARTITIONED)
 
     # Without partitions, a standby of any release takes a silent COPY or pipeline for a frozen replica.
@@ -271,18 +303,17 @@ class Races:
 
 @pytest.mark.parametrize("protocol", ["tcp"])
 @pytest.mark.parametrize("route", ["direct"])
-@each_order
-async def test_each_release_wins_and_loses_races_for_a_checkpoint(service, dsn, releases, monkeypatch):
+async def test_each_replica_wins_and_loses_races_for_a_checkpoint(service, dsn, monkeypatch):
     service.db.execute(WITHOUT_LOCKS)
     monkeypatch.setenv("PGOPTIONS", "-c search_path=public,pg_catalog")
-    one, other = [await service.start(release, stream=RACED) for release in releases]
+    one, other = [await service.start(NEW, stream=RACED) for _ in range(2)]
     with psycopg.connect(dsn, autocommit=True, application_name="locker") as locker:
         races = Races(service, locker)
         # Without partitions, the first race inserts the checkpoint. The others update it.
         await races.overlap(one, other)
         await races.overlap(other, one)
         await races.overlap(one, other, kill=True)
-        one = await service.start(releases[0], stream=RACED)
+        one = await service.start(NEW, stream=RACED)
         # These come last: a replica that has not noticed the other's retry would queue an event before its gate.
         await races.park(one, other)
         await races.retry(one, other)

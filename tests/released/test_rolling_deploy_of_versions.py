@@ -1,6 +1,7 @@
 """Replicas of the previous release and of today's package run twenty read models, each with a version of its own.
 
-Half of them have partitions. The command line of each release must see the replicas of both.
+Half of them have partitions. The command line of each release must see the replicas of both. 0.14 cannot
+read today's checkpoints, so each release stops before the other starts.
 """
 
 import json
@@ -84,23 +85,26 @@ async def test_both_releases_publish_their_statuses_through_a_deploy_and_a_rollb
     await write_until_applied(service, active, LISTENERS)
 
     for release in NEW, OLD:
-        incoming = await start(service, release)
-        await write_until_applied(service, incoming, PARTITIONED)
-        assert [name for name in LISTENERS if service.has_applied(incoming, [name])] == PARTITIONED
-        await service.until(are_published, service, active, incoming)
+        await service.stop(active)
+        assert are_published(service)
+        if release == OLD:
+            service.remove_ids(*SCHEMAS)
+        active = await start(service, release)
+        await write_until_applied(service, active, LISTENERS)
+        second = await start(service, release)
+        await write_until_applied(service, second, PARTITIONED)
+        assert [name for name in LISTENERS if service.has_applied(second, [name])] == PARTITIONED
+        await service.until(are_published, service, active, second)
         for package in old_package, ROOT:
             await until_shown_live(package, dsn, "defer", [active])
-            await until_shown_live(package, dsn, "defer-partitions", [active, incoming])
+            await until_shown_live(package, dsn, "defer-partitions", [active, second])
             versions = await ask(package, dsn, "versions")
             assert {line["version"]: len(line["replicas"]) for line in versions} == dict.fromkeys(SCHEMAS, 2)
         # PgBouncer keeps the sessions of clients that have left.
         if release == NEW and route == "direct":
-            await service.until(has_sessions, service, incoming, len(LISTENERS) + 1)
-
-        await service.stop(active)
-        assert are_published(service, incoming)
-        active = incoming
-        await write_until_applied(service, active, LISTENERS)
+            await service.until(has_sessions, service, second, len(LISTENERS) + 1)
+        await service.stop(second)
+        assert are_published(service, active)
 
     await service.stop(active)
     assert are_published(service)

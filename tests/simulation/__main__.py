@@ -26,6 +26,7 @@ from tests.simulation.listening import simulate_listeners
 from tests.simulation.pinning import pin
 from tests.simulation.proxied import simulate_proxy
 from tests.simulation.recreations import simulate_recreations
+from tests.simulation.restores import simulate_restores
 from tests.simulation.simulation import simulate
 from tests.simulation.stalled_listening import simulate_stalls
 
@@ -35,6 +36,7 @@ OTHER_DAYS = {
     "deploy": simulate_deploys,
     "elect": simulate_elections,
     "listen": simulate_listeners,
+    "restore": simulate_restores,
     "proxy": simulate_proxy,
     "recreate": simulate_recreations,
     "stall": simulate_stalls,
@@ -117,6 +119,7 @@ def _parser() -> argparse.ArgumentParser:
         ("deploy", "days of a service with dead letters, through bad deploys and graceful stops"),
         ("elect", "short days of elections, over both protocols"),
         ("listen", "days of listeners"),
+        ("restore", "days of listeners whose server is restored from an older backup"),
         ("proxy", "days behind a proxy, whose server restarts, freezes, is upgraded or is restored"),
         ("recreate", "days on which soft-deleted streams are recreated, over both protocols"),
         ("stall", "days on which the handlers and stores of listeners hang or fail for minutes"),

@@ -9,7 +9,7 @@ from __future__ import annotations
 import sqlite3
 from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -70,7 +70,7 @@ class DyingStore(Checkpoints):
             self._disk[name] = checkpoint
 
 
-class _ListenerRun:
+class ListenerRun:
     """One listener over several lives, and the events that its handler received."""
 
     #: True if an event may be handled again after a death.
@@ -127,7 +127,7 @@ class _ListenerRun:
                 yield f"{self.name}: in life {life} events of key {key} came in the order {numbers}"
 
 
-class _SqliteListenerRun(_ListenerRun):
+class SqliteListenerRun(ListenerRun):
     """A listener whose handler writes to the database that holds the checkpoint."""
 
     may_repeat = False
@@ -151,16 +151,20 @@ class _SqliteListenerRun(_ListenerRun):
             return [number for (number,) in db.execute("SELECT number FROM done ORDER BY rowid")]
 
 
+def make_runs(path: Path) -> list[ListenerRun]:
+    return [
+        ListenerRun("plain"),
+        ListenerRun("seldom", checkpoint_events=10),
+        ListenerRun("many", concurrency=4, key=lambda event: event.json()[0]),
+        ListenerRun("log", stream=ALL, filter=Filter.by_stream(JOBS)),
+        SqliteListenerRun("exact", path),
+    ]
+
+
 class _ListenersDay(Day):
     def __init__(self, seed: int, path: Path) -> None:
         super().__init__(seed, "listen")
-        self.runs = [
-            _ListenerRun("plain"),
-            _ListenerRun("seldom", checkpoint_events=10),
-            _ListenerRun("many", concurrency=4, key=lambda event: event.json()[0]),
-            _ListenerRun("log", stream=ALL, filter=Filter.by_stream(JOBS)),
-            _SqliteListenerRun("exact", path),
-        ]
+        self.runs = make_runs(path)
 
     async def play(self) -> None:
         version = self.random_source("version").choice(list(VERSIONS))
@@ -192,14 +196,13 @@ class _ListenersDay(Day):
         for number in range(EVENTS):
             event = NewEvent.json("Given", [random.randrange(KEYS), number])
             await trio.sleep(random.uniform(0, 2 * STORM / EVENTS))
-            while not await _appended(conn, event, number - 1):  # noqa: ASYNC110 - what is waited for has no event
-                await trio.sleep(0.1)
+            await append_job(conn, event, number - 1)
 
 
-async def _appended(conn: Connection, event: NewEvent, expected: int) -> bool:
-    try:
-        await conn.append(JOBS, event, expected=expected)
-    except TRANSIENT_ERRORS:
+async def append_job(conn: Connection, event: NewEvent, expected: int) -> None:
+    while True:
         # The same event at the same number is written once.
-        return False
-    return True
+        with suppress(*TRANSIENT_ERRORS):
+            await conn.append(JOBS, event, expected=expected)
+            return
+        await trio.sleep(0.1)

@@ -2,8 +2,9 @@
 
 import pytest
 
-from tests.simulation.bugs_listening import LISTENING_BUGS, STALLING_BUGS
+from tests.simulation.bugs_listening import LISTENING_BUGS, RESTORING_BUGS, STALLING_BUGS
 from tests.simulation.listening import simulate_listeners
+from tests.simulation.restores import simulate_restores
 from tests.simulation.stalled_listening import TROUBLES, simulate_stalls
 
 pytestmark = pytest.mark.slow
@@ -32,6 +33,20 @@ def test_a_seed_is_the_same_day_each_time():
 def test_a_planted_bug_is_found(bug):
     with LISTENING_BUGS[bug]():
         assert any(simulate_listeners(seed).problems for seed in FEW)
+
+
+@pytest.mark.parametrize("seeds", [FEW, pytest.param(range(200), marks=pytest.mark.long)], ids=len)
+def test_no_event_is_skipped_after_a_restore_and_no_alarm_is_false(seeds):
+    days = [simulate_restores(seed) for seed in seeds]
+    assert {day.seed: day.problems for day in days if day.problems} == {}
+    assert sum(day.counts["rebuilds"] for day in days) > 2 * len(days)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("bug", RESTORING_BUGS)
+def test_a_planted_bug_in_the_check_of_the_log_is_found(bug):
+    with RESTORING_BUGS[bug]():
+        assert any("skipped" in problem for seed in FEW for problem in simulate_restores(seed).problems)
 
 
 @pytest.mark.parametrize("seeds", [FEW, pytest.param(range(100), marks=pytest.mark.long)], ids=len)

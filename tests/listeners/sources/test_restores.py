@@ -129,14 +129,17 @@ async def write_new_log(servers, new_log):
 @each_new_log
 @pytest.mark.parametrize("is_running", [False, True])
 async def test_a_listener_stops_until_the_rebuild(servers, replica, model, source, *, new_log, is_running):
-    count = await write_new_log(servers, new_log)
-    with pytest.raises(CheckpointError, match=r"call rebuild\(\)"):
+    async def run_across_the_restore():
         async with serving(replica(**source)):
             if is_running:
                 await servers.restore()
                 await trio.sleep(10)
         await servers.restore()
         await replica(**source).run()
+
+    count = await write_new_log(servers, new_log)
+    with pytest.raises(CheckpointError, match=r"call rebuild\(\)"):
+        await run_across_the_restore()
     assert model.rows() == [0, 1, 2, 3]
     await replica(**source).rebuild(model.clear)
     await build(replica(**source))

@@ -30,7 +30,6 @@ def make_listener(conn: blocking.Connection) -> blocking.Listener:
         name="sales",
         standby=True,
         batch=500,
-        on_ahead="raise",
         on_error=DeadLetter(),
     )
 
