@@ -14,9 +14,11 @@ from tests.support.scavenged import before_reads
 from tests.support.service_user import open_service_cluster
 from trio_extreme import (
     ALL,
+    START,
     Checkpoint,
     CheckpointBeyondEnd,
     Filter,
+    HistoryIncomplete,
     NewEvent,
     Position,
     PostgresCheckpoints,
@@ -24,7 +26,7 @@ from trio_extreme import (
     open_connection,
     run_listeners,
 )
-from trio_extreme.embedded import User, open_node
+from trio_extreme.embedded import User, open_node, run_inline
 from trio_extreme.grpc.calls import CallFailed, Status
 from trio_extreme.operations.filtering import CHECKPOINT_INTERVAL
 from trio_extreme.testing import serve_event_store
@@ -274,3 +276,10 @@ async def test_for_a_user_who_may_only_read_the_next_event_decides(
                 await admin.append("people", new_events(3))
                 await trio.sleep(3)
     assert seen.checkpoints == ([2, 3, 4] if count else [])
+
+
+async def test_a_user_who_may_only_read_rebuilds_nothing_from_a_deleted_stream(autojump_clock, store, seen, path):
+    async with after_deletion(store, 2) as (_, conn):
+        listener = listen(conn, seen, checkpoints=SqliteCheckpoints(path, run_sync=run_inline), start=START)
+        with pytest.raises(HistoryIncomplete):
+            await listener.rebuild(seen)
