@@ -5,6 +5,7 @@ from hashlib import sha256
 import pytest
 import trio
 
+from tests.support.checkpoint_texts import without_id
 from tests.support.enums import member
 from tests.support.postgres import query
 from trio_extreme import (
@@ -66,7 +67,7 @@ async def test_an_old_checkpoint_continues_and_is_replaced_with_the_plain_form(c
     store = kind(path)
     await put(store, "loans", "1@Names.MEMBER")
     assert await handled(conn, LOANS, store) == [2, 3]
-    assert await store.load("loans") == "3@loans"
+    assert without_id(await store.load("loans")) == "3@loans"
     assert await handled(conn, LOANS, store) == []
 
 
@@ -74,7 +75,7 @@ async def test_an_old_checkpoint_continues_and_is_replaced_with_the_plain_form(c
 async def test_an_old_checkpoint_in_the_log_keeps_the_mark_of_its_filter(conn, caplog, prefix):
     store = MemoryCheckpoints()
     await handled(conn, ALL, store, filter=Filter.by_stream("loans"))
-    await put(store, ALL, (await store.load(ALL)).replace(ALL, "Names.MEMBER"))
+    await put(store, ALL, without_id(await store.load(ALL)).replace(ALL, "Names.MEMBER"))
     await conn.append("loans", NewEvent("Lent"))
     assert await handled(conn, member(ALL), store, filter=Filter.by_stream(prefix)) == [4]
     assert ("another filter" in caplog.text) == (prefix != "loans")
@@ -97,11 +98,11 @@ async def test_a_listener_with_a_plain_string_is_told_how_to_keep_the_checkpoint
     assert await handled(conn, "loans", store) == [2, 3]
 
 
-async def test_a_renamed_listener_is_told_about_the_old_checkpoint(conn, caplog):
+async def test_a_renamed_listener_is_told_about_the_old_checkpoint(conn):
     store = MemoryCheckpoints()
     await put(store, "before", "1@Names.MEMBER")
-    await handled(conn, LOANS, store)
-    assert "has the checkpoint 'before'" in caplog.text
+    with pytest.raises(CheckpointError, match="unused checkpoint 'before'"):
+        await handled(conn, LOANS, store)
 
 
 @pytest.mark.parametrize("name", [None, member("report")])
@@ -141,7 +142,7 @@ async def test_partitions_continue_from_the_old_form_of_their_key_version(conn, 
         await put(store, row, "format 3, 2 partitions by key Names.MEMBER: 1@loans")
     options = {"partitions": 2, "key": lambda event: event.number, "key_version": member("v2")}
     assert await handled(conn, "loans", store, **options) == [2, 3]
-    assert await store.load("loans") == "format 3, 2 partitions by key v2: 3@loans"
+    assert without_id(await store.load("loans")) == "format 3, 2 partitions by key v2: 3@loans"
 
 
 @pytest.mark.postgres

@@ -7,6 +7,7 @@ from functools import partial
 import pytest
 import trio
 
+from tests.support.checkpoint_texts import without_id
 from tests.support.helpers import new_events
 from tests.support.listening import listen, run_for, running
 from tests.support.server import unique
@@ -51,11 +52,11 @@ async def test_each_event_counts_once_despite_errors(conn, store, path, batch):
     for error in (KeyError, ValueError):
         with pytest.raises(error):
             await listener.run()
-    assert (rows(path), await store.load(unique("people"))) == (
+    assert (rows(path), without_id(await store.load(unique("people")))) == (
         ([0], "0@" + unique("people")) if batch is None else ([], None)
     )
     await run_for(listen(conn, insert, checkpoints=store, batch=batch, on_error=Retry(1, backoff=1, then=Skip())))
-    assert (rows(path), await store.load(unique("people"))) == ([0, 1, 2, 3, 5], "5@" + unique("people"))
+    assert (rows(path), without_id(await store.load(unique("people")))) == ([0, 1, 2, 3, 5], "5@" + unique("people"))
     await conn.append(unique("people"), new_events(3))
     insert.stop_at = 7
     await listener.run()
@@ -67,7 +68,7 @@ async def test_each_event_counts_once_when_cancelled_at_any_step(conn, store, pa
         assert rows(path) == list(range(len(rows(path))))
         await conn.append("people", new_events(2))
 
-    assert await store.load("people") is None
+    assert without_id(await store.load("people")) is None
     await check_and_append()
     listener = listen(conn, Insert(), checkpoints=store)
     steps = await cancel_at_each_step(partial(run_for, listener), check_and_append, of_all=False)
@@ -109,7 +110,10 @@ async def test_a_patch_does_not_move_the_checkpoint(conn, store, path):
         with pytest.raises(KeyError):
             await listener.patch(again)
         assert await listener.patch(again, first=1) == 2
-        assert (rows(path), await store.load(unique("people"))) == ([0, 1, 2, 0, 1, 2], "2@" + unique("people"))
+        assert (rows(path), without_id(await store.load(unique("people")))) == (
+            [0, 1, 2, 0, 1, 2],
+            "2@" + unique("people"),
+        )
         written = await conn.append(unique("people"), new_events(1))
         await listener.reached(written)
     assert rows(path)[6:] == [3]

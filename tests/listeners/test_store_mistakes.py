@@ -6,6 +6,7 @@ import pytest
 from sqlalchemy import create_engine
 from sqlalchemy.orm import sessionmaker
 
+from tests.support.checkpoint_texts import without_id
 from tests.support.helpers import new_events
 from tests.support.listening import listen, running
 from trio_extreme import (
@@ -35,7 +36,7 @@ async def test_a_class_that_needs_no_instance_is_a_store(conn, seen):
 
     async with running(listener := listen(conn, seen, checkpoints=Store)):
         await listener.reached(await conn.append("people", new_events(1)))
-    assert await Store.load("people") == "0@people"
+    assert without_id(await Store.load("people")) == "0@people"
 
 
 @pytest.mark.slow

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 import pytest
 
 from tests.checkpoints.models import SqliteModel
+from tests.support.checkpoint_texts import without_id
 from tests.support.listening import listen, run_for, running
 from tests.support.server import promptly, unique
 from trio_extreme import ALL, STOP, Handlers, NewEvent, Park, Retry, Stop
@@ -64,7 +65,7 @@ async def test_only_the_failing_event_is_retried_and_parked(conn, model):
     await run_for(listener := listen(conn, recorder.handlers, checkpoints=model.store(), batch=9, on_error=on_error))
     assert list(recorder.transactions.values()) == [[0, 1, 2], [0, 1], [2], [2], [3, 4, 5], [3, 4, 5]]
     assert [event.number async for event in conn.read_stream(unique("parked"))] == [2, 6]
-    assert (model.rows(), listener.status.handled, await model.store().load(unique("people"))) == (
+    assert (model.rows(), listener.status.handled, without_id(await model.store().load(unique("people")))) == (
         [0, 1, 3, 4, 5],
         7,
         "6@" + unique("people"),

@@ -36,7 +36,10 @@ from trio_extreme.telemetry import instrument
 # --- parking in the log
 
 
-@pytest.mark.parametrize("options", [{}, {"batch": 5}, {"resolve_links": True}], ids=str)
+RESOLVING = {"resolve_links": True, "filter": Filter.by_stream("orders", "people", "parked")}
+
+
+@pytest.mark.parametrize("options", [{}, {"batch": 5}, RESOLVING], ids=["plain", "batch", "resolving"])
 @always_both_protocols
 async def test_a_listener_to_the_log_does_not_get_its_own_parked_link(conn, options):
     async def handle(given):

@@ -9,11 +9,13 @@ import trio
 from tests.checkpoints.models import AlchemyModel, SqliteModel
 from tests.listeners.dead_letters.bank import SETUP, TABLE, Bank
 from tests.sessions.steps import always_both_protocols
+from tests.support.checkpoint_texts import without_id
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
 from trio_extreme import (
     ALL,
     END,
+    START,
     STOP,
     CheckpointError,
     Filter,
@@ -67,7 +69,7 @@ async def test_it_works_in_any_replica_and_in_a_script(conn, make, model, place)
             await active.pause()
         listener = {"standby": standby, "script": make()}.get(place, active)
         assert await listener.patch(shift, atomic=True) == 2
-        assert (model.rows(), model.query(CHECKPOINTS)) == ([100, 101, 102], [("people", "2@people")])
+        assert (model.rows(), without_id(model.query(CHECKPOINTS))) == ([100, 101, 102], [("people", "2@people")])
         active.resume()
         await active.reached(await conn.append("people", new_events(1)))
     assert (model.rows(), active.status.handled, active.status.last_error) == ([3, 100, 101, 102], 4, None)
@@ -211,7 +213,7 @@ async def test_entries_that_are_gone_or_belong_to_another_listener_are_no_obstac
     bank.bad = {("account-a", 2)}
     await bank.write()
     for name in ("balances", "other"):
-        async with running(listener := bank.listener(name=name)):
+        async with running(listener := bank.listener(name=name, start=START)):
             await bank.catch_up(listener)
     bank.query(f"UPDATE {TABLE} SET is_gone = 1 WHERE listener = 'balances'")  # noqa: S608 - a constant
     await bank.listener().patch(seen := Seen(), atomic=True)
@@ -220,11 +222,11 @@ async def test_entries_that_are_gone_or_belong_to_another_listener_are_no_obstac
 
 async def test_a_script_with_a_wrong_name_or_stream_is_refused_and_stores_nothing(conn, make, model):
     await fill(conn, make())
-    with pytest.raises(CheckpointError, match="has no checkpoint 'typo', so there is nothing to patch"):
+    with pytest.raises(CheckpointError, match="has no checkpoint 'typo', so nothing was changed"):
         await make(name="typo").patch(shift, atomic=True)
     with pytest.raises(CheckpointError, match="belongs to a listener to 'people', not to 'others'"):
         await make("others", name="people").patch(shift, atomic=True)
-    assert (model.rows(), model.query(CHECKPOINTS)) == ([0, 1, 2], [("people", "2@people")])
+    assert (model.rows(), without_id(model.query(CHECKPOINTS))) == ([0, 1, 2], [("people", "2@people")])
 
 
 @pytest.mark.parametrize("options", [{}, {"start": END}], ids=["no checkpoint", "before the first event"])
@@ -318,7 +320,10 @@ async def test_it_works_with_a_store_of_the_user(conn, path):
     await fill(conn, listen(conn, model.insert, checkpoints=model.store()))
     script = listen(conn, model.insert, checkpoints=model.store())
     assert await script.patch(model.insert, 1, atomic=True) == 2
-    assert (model.rows(), model.query("SELECT * FROM checkpoints")) == ([0, 1, 1, 2, 2], [("people", "2@people")])
+    assert (model.rows(), without_id(model.query("SELECT * FROM checkpoints"))) == (
+        [0, 1, 1, 2, 2],
+        [("people", "2@people")],
+    )
 
 
 @always_both_protocols

@@ -20,7 +20,7 @@ from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
 from tests.support.mariadb import mariadb, mariadb_server
 from tests.support.postgres import PASSWORD, query
-from trio_extreme import STOP, CheckpointError, DeadLetter, PostgresCheckpoints
+from trio_extreme import START, STOP, CheckpointError, DeadLetter, PostgresCheckpoints
 from trio_extreme.checkpoints.sql.dead_letters import CREATE
 from trio_extreme.embedded import open_node
 
@@ -188,7 +188,7 @@ async def test_a_transaction_that_cannot_be_committed_raises_and_changes_nothing
 async def test_a_wait_for_the_lock_is_logged(shop, dsn, caplog, monkeypatch):
     monkeypatch.setattr("trio_extreme.listeners.waiting.stalls._INTERVAL", 0.01)
     monkeypatch.setattr("trio_extreme.net.reminders.Reminder.take", lambda self: True)
-    await (script := shop.listener(partitions=None)).rebuild(partial(record, []))
+    await (script := shop.listener(partitions=None, start=START)).rebuild(partial(record, []))
     with psycopg.connect(dsn) as replica:
         replica.execute("UPDATE trio_extreme_checkpoints SET checkpoint = checkpoint")
         async with trio.open_nursery() as nursery:

@@ -18,6 +18,7 @@ from tests.listeners.runners.patching import Patcher
 from tests.listeners.runners.processes import Table, node, start, suffer, url_of
 from tests.listeners.runners.replica import SETUP
 from tests.sessions.steps import GRPC, TCP
+from tests.support.checkpoint_texts import without_id
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
 from trio_extreme import (
@@ -224,7 +225,7 @@ async def run_with_faults(start, postgres, tmp_path, faults, *, version, driver,
         writer.should_end = True
         patcher.stop()
     checkpoint = [(f"{writer.written - 1}@people",)]
-    await until(lambda: model.query(CHECKPOINT) == checkpoint, 0.1)
+    await until(lambda: without_id(model.query(CHECKPOINT)) == checkpoint, 0.1)
     bad = set(filter(is_bad, range(writer.written)))
     assert Counter(model.rows()) == Counter(set(range(writer.written)) - bad)
     async with open_connection(settings) as conn:

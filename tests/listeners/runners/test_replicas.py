@@ -9,11 +9,13 @@ import trio
 
 from tests.checkpoints.models import AlchemyModel, PostgresModel, SqliteModel, until
 from tests.sessions.steps import always_both_protocols
+from tests.support.checkpoint_texts import without_id
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
 from trio_extreme import (
     ALL,
     END,
+    START,
     STOP,
     CheckpointError,
     Checkpoints,
@@ -109,7 +111,7 @@ async def test_replicas_without_transactions_take_over_within_two_seconds(conn, 
 async def test_one_replica_has_all_names_of_a_file(conn, path):
     ours, theirs = FileCheckpoints(path), FileCheckpoints(path)
     one, two = (listen(conn, Seen(), checkpoints=ours, name=name, standby=True) for name in ("one", "two"))
-    three = listen(conn, Seen(), checkpoints=theirs, name="three", standby=True)
+    three = listen(conn, Seen(), checkpoints=theirs, name="three", standby=True, start=START)
     written = await conn.append("people", new_events(1))
     async with trio.open_nursery() as nursery:
         async with running(one):
@@ -121,7 +123,7 @@ async def test_one_replica_has_all_names_of_a_file(conn, path):
         await three.reached(written)
         await three.pause()
         nursery.cancel_scope.cancel()
-    assert json.loads(path.read_text()) == dict.fromkeys(["one", "two", "three"], "0@people")
+    assert without_id(json.loads(path.read_text())) == dict.fromkeys(["one", "two", "three"], "0@people")
 
 
 async def test_standby_is_refused_for_a_store_without_a_lock(conn, seen, tmp_path):
@@ -182,7 +184,7 @@ async def test_a_failing_event_is_rolled_back_and_parked(conn, model, batch):
     await conn.append("people", new_events(4))
     listener = replica(conn, model, handle=handle, batch=batch, on_error=Retry(1, backoff=0, then=Park("parked")))
     await listener.run()
-    assert (model.rows(), await model.store().load("people")) == ([0, 2], "2@people")
+    assert (model.rows(), without_id(await model.store().load("people"))) == ([0, 2], "2@people")
     assert [event.number async for event in conn.read_stream("parked")] == [1]
 
 

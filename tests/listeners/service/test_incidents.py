@@ -103,7 +103,7 @@ async def server_restored(service):
     async with open_node(port=None, version="26.1") as restored:
         service.proxy.switch(restored)
         service.node.faults.restart(down=0)
-        yield Incident("its checkpoint is past the server's end", await service.probe(restored))
+        yield Incident("its checkpoint belongs to another log", await service.probe(restored), is_ready=False)
         service.proxy.switch(service.node)
 
 
@@ -196,6 +196,8 @@ async def test_doctor_fails_exactly_while_events_are_not_applied(postgres, dsn, 
     if begin is hanging_handler:
         monkeypatch.setattr(members, "FIRST_REMINDER", 1)
     replicas, options = ARRANGEMENTS[arrangement]
+    if begin is server_restored:
+        options = {**options, "on_ahead": "wait"}
     query(dsn, "CREATE TABLE seen (type TEXT)")
     async with AsyncExitStack() as stack:
         node = await stack.enter_async_context(open_node(port=None, version="26.1"))

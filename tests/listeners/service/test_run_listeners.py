@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from tests.checkpoints.models import SqliteModel
+from tests.support.checkpoint_texts import without_id
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
 from tests.support.service_user import ADMIN
@@ -83,7 +84,7 @@ async def test_a_series_of_deploys_repeats_no_event(conn, options, caplog):
             await trio.sleep(1.05)
         deploys += 1
         assert sorted(mailer.sent) == sorted(mailer.finished) == list(range(len(mailer.sent)))
-        assert await store.load("people") == f"{len(mailer.sent) - 1}@people"
+        assert without_id(await store.load("people")) == f"{len(mailer.sent) - 1}@people"
     assert (deploys > 3, warnings(caplog)) == (True, [])
 
 
@@ -256,14 +257,14 @@ async def test_outside_the_block_namesakes_with_other_handlers_are_warned_of(con
             assert "two listeners have the name '$all' and the same store, but different handlers" in caplog.text
 
 
-async def test_a_listener_with_the_previous_name_in_another_store_does_not_hide_a_rename(conn, seen, caplog):
+async def test_a_listener_with_the_previous_name_in_another_store_does_not_hide_a_rename(conn, seen):
     store = MemoryCheckpoints()
     await store.store("invoices", "0@people")
     await conn.append("people", new_events(1))
-    async with run_listeners(
-        listen(conn, seen, name="billing", checkpoints=store), listen(conn, seen, name="invoices")
-    ):
-        assert "the checkpoint 'invoices' for the same events" in caplog.text
+    listeners = listen(conn, seen, name="billing", checkpoints=store), listen(conn, seen, name="invoices")
+    with pytest.raises(CheckpointError, match="the unused checkpoint 'invoices'"):
+        async with run_listeners(*listeners):
+            pytest.fail("it has started")
 
 
 def handlers_of(handle):
@@ -454,7 +455,7 @@ async def test_the_start_timeout_names_the_oldest_wait_of_a_listener(conn, seen,
         await trio.sleep_forever()
 
     store = SqliteCheckpoints(path, run_sync=run_inline)
-    listener = listen(conn, seen, checkpoints=store)
+    listener = listen(conn, seen, checkpoints=store, start=START)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(listener.rebuild, hang)
         await trio.sleep(1)

@@ -4,6 +4,7 @@ import pytest
 import trio
 
 from tests.checkpoints.models import PostgresModel, SqliteModel
+from tests.support.checkpoint_texts import without_id
 from tests.support.database_clock import jumping_between_statements
 from tests.support.helpers import new_events
 from tests.support.index_lag import IndexLag
@@ -81,7 +82,7 @@ async def test_the_prefix_keeps_the_mark_of_its_stored_checkpoints(conn, seen, s
     async with running(listener := listen(conn, seen, ALL, filter=PREFIX, checkpoints=store)):
         await listener.catch_up()
     assert seen.checkpoints == [second.position]
-    assert (await store.load(ALL)).endswith("@$all#bf666ae3")
+    assert (without_id(await store.load(ALL))).endswith("@$all#bf666ae3")
     assert not caplog.records
 
 

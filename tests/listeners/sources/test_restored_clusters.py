@@ -4,6 +4,7 @@ import logging
 from contextlib import asynccontextmanager
 from functools import partial
 from math import inf
+from uuid import UUID
 
 import pytest
 import trio
@@ -12,7 +13,6 @@ from tests.bridge.using import AIO, BLOCKING
 from tests.checkpoints.models import PostgresModel
 from tests.listeners.sources.restoring import open_servers, problem_of
 from tests.support.database_clock import jumping_between_statements
-from tests.support.helpers import new_events
 from tests.support.listening import listen, run_for, running
 from tests.support.service_user import SERVICE, open_service_cluster
 from trio_extreme import (
@@ -23,6 +23,7 @@ from trio_extreme import (
     Filter,
     ListenerState,
     MemoryCheckpoints,
+    NewEvent,
     Position,
     Settings,
     open_connection,
@@ -48,6 +49,7 @@ class Scene:
         #: An error for connections to the leader, or "silent" for a firewall.
         self.obstacle = None
         self.streams_to_leader = []
+        self._written = 0
 
     async def connect(self, host, port):
         if port != self.port_of(self.leader):
@@ -73,7 +75,10 @@ class Scene:
 
     async def append(self, count):
         async with open_connection(self.settings_of(self.cluster.master), connect=self.cluster.connect) as conn:
-            return await conn.append("people", new_events(count))
+            # The events of two scenes are the same, as after a restore.
+            numbers = range(self._written, self._written + count)
+            self._written += count
+            return await conn.append("people", [NewEvent("Born", id=UUID(int=number + 1)) for number in numbers])
 
     async def lag(self, seconds):
         """Append two events that the followers lack for a while, and return the result."""

@@ -593,7 +593,7 @@ async def test_a_scavenged_position_is_read_once_and_causes_no_alarm(conn, node,
         listener.resume()
         await trio.sleep(1)
         await listener.catch_up()
-    assert all(read.HasField("filter") or read.read_direction for read in reads)
+    assert not any(map(is_check, reads))
 
 
 @with_indexes

@@ -395,7 +395,7 @@ async def test_a_rebuild_that_hangs_is_named_although_the_listener_does_not_run(
     async def clear(db):
         await trio.sleep(65)
 
-    listener = listen(conn, seen, checkpoints=SqliteCheckpoints(path))
+    listener = listen(conn, seen, checkpoints=SqliteCheckpoints(path), start=START)
     await listener.rebuild(clear)
     (message,) = logged()
     assert "has waited 60 s for rebuild(): its function clear" in message
