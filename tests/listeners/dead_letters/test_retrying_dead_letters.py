@@ -244,7 +244,7 @@ async def test_a_moment_on_an_empty_server_loses_no_entry(bank, path, version, s
         open_node(port=None, version=version) as node,
         open_connection(node.settings, connect=node.connect) as conn,
     ):
-        await run_for(bank_on(conn, path).listener(stream=stream), 5)
+        await run_for(bank_on(conn, path).listener(stream=stream, on_ahead="wait"), 5)
     assert [entry.is_gone for entry in await listener.dead_letters()] == [False] * 3
     await bank.write("a", rounds=1)
     await run_for(bank.listener(stream=stream), 1)

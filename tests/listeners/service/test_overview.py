@@ -220,9 +220,10 @@ async def test_a_checkpoint_past_the_end_is_a_stall(conn):
     store = MemoryCheckpoints()
     await store.store("people", "5@people")
     await conn.append("people", NewEvent("Born"))
-    async with run_listeners(listen(conn, Seen(), checkpoints=store)) as running:
-        await trio.sleep(1)
-        assert problem_of(running) == (True, None, "skips new events, because its checkpoint is past the server's end")
+    async with run_listeners(listen(conn, Seen(), checkpoints=store, on_ahead="wait")) as running:
+        await trio.sleep(10)
+        problem = "handles no events, because its checkpoint belongs to another log"
+        assert problem_of(running) == (True, None, problem)
 
 
 async def test_a_full_dead_letter_queue_is_a_stall(conn, store, monkeypatch):
