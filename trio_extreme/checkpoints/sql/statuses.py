@@ -17,8 +17,9 @@ WRITE: Final = """
     INSERT INTO {table} (id, updated, status) VALUES (%s, {now}, %s)
     ON CONFLICT (id) DO UPDATE SET updated = excluded.updated, status = excluded.status
 """
-# Replicas that were killed leave their rows behind.
-PURGE: Final = "DELETE FROM {table} WHERE updated < {now} - 3600"
+KEPT_FOR: Final = 3600
+"""Seconds after which a starting replica deletes a row. Replicas that have failed or were killed leave theirs."""
+PURGE: Final = f"DELETE FROM {{table}} WHERE updated < {{now}} - {KEPT_FOR}"  # noqa: S608 - a constant
 
 POSTGRES_NOW: Final = "date_part('epoch', clock_timestamp())"
 
@@ -47,12 +48,12 @@ class StatusTable:
     async def remove(self, replica: str) -> None:
         await self._session.execute(self._format("DELETE FROM {table} WHERE id = %s"), replica)
 
-    async def read(self, seconds: float) -> list[str]:
-        """Return the statuses that are at most this old, newest first."""
+    async def read(self, seconds: float) -> list[tuple[str, float]]:
+        """Return the statuses that are at most this old, each with its age in seconds, newest first."""
         if not await self._session.can_read(STATUSES):
             return []
-        sql = self._format("SELECT status FROM {table} WHERE updated >= {now} - %s ORDER BY updated DESC")
-        return [status for (status,) in await self._session.query(sql, seconds)]
+        sql = "SELECT status, {now} - updated FROM {table} WHERE updated >= {now} - %s ORDER BY updated DESC"
+        return [(status, age) for status, age in await self._session.query(self._format(sql), seconds)]
 
     def _format(self, sql: str) -> str:
         return sql.format(table=self._name, now=self._now)
