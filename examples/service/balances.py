@@ -39,7 +39,7 @@ class Balances:
         self._select = self._select_in_postgres if self._is_postgres else self._select_in_sqlite
         self._health_checks = trio.CapacityLimiter(2)
         store = (PostgresCheckpoints if self._is_postgres else SqliteCheckpoints)(database, setup=SETUP)
-        handlers = Handlers(TYPES, strict=True)
+        handlers = Handlers(TYPES)
         handlers.on(Deposited)(self._deposited)
         handlers.on(Withdrawn)(self._withdrawn)
         self.listener = Listener(

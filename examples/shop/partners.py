@@ -10,8 +10,8 @@ from .events import ORDERS, OrderPlaced, types
 from .settings import database_url
 
 http = httpx.AsyncClient(base_url=os.environ["PARTNER_URL"])
-receipts = aio.Handlers(types, strict=True)
-picking = aio.Handlers(types)  # not strict, because it also gets the events of other services
+receipts = aio.Handlers(types)
+picking = aio.Handlers(types, strict=False)  # it also gets the events of other services
 
 
 async def send(path: str, event: TypedEvent[OrderPlaced]) -> None:
@@ -41,7 +41,6 @@ def make_mailer(conn: aio.Connection) -> aio.Listener:
         start=END,  # skip the orders from before its first start
         standby=True,
         on_error=DeadLetter(),
-        on_ahead="raise",
     )
 
 

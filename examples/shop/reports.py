@@ -5,8 +5,8 @@ from trio_extreme import ALL, DeadLetter, PostgresCheckpoints, ReadModelVersion,
 from .events import ORDERS, OrderPlaced, types
 from .settings import database_url
 
-VERSION = ReadModelVersion("reports", "20270104_0930", on_outside_setup="raise")
-handlers = aio.Handlers(types, strict=True)
+VERSION = ReadModelVersion("reports", "20270104_0930")
+handlers = aio.Handlers(types)
 
 SETUP = "CREATE TABLE IF NOT EXISTS sales (item TEXT PRIMARY KEY, many INTEGER)"
 COUNT = "INSERT INTO sales VALUES (%s, 1) ON CONFLICT (item) DO UPDATE SET many = sales.many + 1"
@@ -29,5 +29,4 @@ def make_listener(conn: aio.Connection) -> aio.Listener:
         batch=500,
         standby=True,  # one replica is active, and the others wait
         on_error=DeadLetter(),  # retry a failed event later, and continue with other streams
-        on_ahead="raise",  # stop instead of skipping events after a restore
     )

@@ -10,7 +10,6 @@ from decimal import Decimal
 import pytest
 
 from tests.aggregates.accounts import TYPES, Deposited, Withdrawn, accounts_on, changes_in, deposit, warnings_in
-from tests.support.listening import listen, running
 from trio_extreme import (
     Aggregates,
     EventTypes,
@@ -153,31 +152,17 @@ def handlers_for(types, got, *, strict=False):
     return handlers
 
 
-async def test_a_foreign_event_that_the_users_decode_fails_at_is_unknown_and_logged_once(conn, caplog):
-    own = NewEvent.of(Checked(1), {"schema": 2})
-    last = await conn.append("a", [*[NewEvent(name, b"", b"secret") for name in ("Viewed", "Viewed", "Left")], own])
-    listener = listen(conn, handlers_for(Versioned(Checked), got := []), "a")
-    async with running(listener):
-        await listener.reached(last)
-    assert got == ["Viewed", "Viewed", "Left", 1]
-    assert [text.partition(" is treated")[0] for text in caplog.messages] == [
-        f"Versioned.decode raised JSONDecodeError for event {number} of stream 'a', so its type {name!r}"
-        for number, name in [(0, "Viewed"), (2, "Left")]
-    ]
-    with pytest.raises(UnknownEventType):
-        await handlers_for(Versioned(Checked), got, strict=True)(recorded("Viewed"))
-
-
 @pytest.mark.parametrize(
     ("cls", "event", "error"),
     [
+        (Versioned, recorded("Viewed"), json.JSONDecodeError),
         (Versioned, recorded("Checked", {"amount": 1}), json.JSONDecodeError),
         (VersionedWithPatterns, recorded("Checked.eu", {"amount": 1}), json.JSONDecodeError),
         (Versioned, recorded("Checked.eu", {}, metadata={}), UnreadableEvent),
         (Versioned, recorded("Checked.eu", {"amount": -1}, metadata={}), ArithmeticError),
     ],
 )
-async def test_errors_for_own_types_and_errors_of_parse_are_raised(cls, event, error):
+async def test_each_error_of_the_users_decode_is_raised(cls, event, error):
     with pytest.raises(error):
         await handlers_for(cls(Checked), [])(event)
 

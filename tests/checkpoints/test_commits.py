@@ -166,12 +166,13 @@ def test_with_retry_a_short_outage_of_a_hook_is_only_logged(driver, start, shop,
     [
         (3, dict.fromkeys(range(2, 20), TimeoutError), 6),
         (1, dict.fromkeys(range(2, 20), TimeoutError), 4),
+        (None, dict.fromkeys(range(2, 20), TimeoutError), 6),
         (3, {2: TimeoutError, 4: KeyError}, 4),
     ],
 )
 def test_a_long_outage_or_another_error_of_a_hook_ends_the_listener(driver, start, shop, *, times, errors, last):
     shop.append(20)
-    replica = start(publishing(driver, errors, []), on_error=Retry(times, then=PARK))
+    replica = start(publishing(driver, errors, []), on_error=Retry(times, then=times and PARK))
     assert isinstance(replica.until_failed().__cause__, errors[last])
     assert (shop.rows(), replica.status.place, shop.parked()) == (list(range(last + 1)), last, [])
 

@@ -132,14 +132,23 @@ async def test_transaction_control_in_a_comment_is_no_statement(shop):
 
 
 @in_shops()
-async def test_executemany_reads_a_generator_to_its_end_before_it_sends_a_row(shop):
+async def test_executemany_takes_each_row_of_a_generator_as_it_is_yielded(shop):
     def totals():
         row = [0]
+        for _ in range(3):
+            yield row
+            row[0] += 3
+
+    def notes():
+        row = {"note": bytearray(b"a")}
         yield row
-        row[0] += 3
+        row["note"][0] += 1
+        yield row
 
     async def handle(event, db):
         await shop.face.do(db.executemany(shop.insert, totals()))
+        value = "convert_from(%(note)s, 'UTF8')" if shop.is_postgres else "CAST(:note AS text)"
+        await shop.face.do(db.executemany(f"INSERT INTO notes VALUES ({value})", notes()))  # noqa: S608 - constants
 
     await shop.handle_all(1, handle)
-    assert shop.model.rows() == [3]
+    assert (shop.model.rows(), shop.notes()) == ([0, 3, 6], ["a", "b"])

@@ -8,6 +8,7 @@ from unittest import mock
 import pytest
 from sqlalchemy import Connection, NullPool, func, orm, select
 
+from tests.bridge.using import in_thread
 from tests.checkpoints.drivers import DRIVERS, each_driver
 from tests.checkpoints.orm import Seen, plain, sessions_of
 from tests.checkpoints.shop import settings, shop, start
@@ -115,22 +116,23 @@ def run(start, shop, dsn):
 
 
 @with_django
-@pytest.mark.parametrize("options", [{"batch": 100}, {"partitions": 2}], ids=str)
-def test_a_router_that_reads_from_a_replica_is_reported_once(driver, run, caplog, options):
-    async def handle(event, db):
-        from django.db import router  # noqa: PLC0415 - as above
-
-        await count(event, db)
-        router.db_for_read(type("Stock", (), {}))
-
-    router = run(Router, handle, **options)
-    (warning,) = caplog.messages
-    assert f"reads Sales from {router.replica!r}, but writes it to {router.primary!r}" in warning
-    assert warning.endswith(f"connections[{router.primary!r}].in_atomic_block:\n        return {router.primary!r}")
+@pytest.mark.parametrize("options", [{"batch": 100}, {"batch": 100, "partitions": 2}], ids=str)
+def test_a_handler_reads_inside_its_transaction_although_the_router_chooses_a_replica(driver, run, shop, options):
+    run(Router, count, **options)
+    assert shop.query("SELECT many FROM sales") == [(5,)]
 
 
 @with_django
-def test_the_remedy_counts_each_event_and_the_store_asks_the_router_nothing(driver, run, shop, caplog):
+def test_another_thread_reads_from_the_replica_while_a_handler_runs(driver, run):
+    async def handle(event, db):
+        aliases.add(in_thread(lambda: sales_model().objects.db).result())
+
+    aliases = set()
+    assert {run(Router, handle).replica} == aliases
+
+
+@with_django
+def test_a_router_that_stays_in_the_transaction_gets_no_further_question(driver, run, shop, caplog):
     router = run(RepairedRouter, count, batch=100)
     assert (shop.query("SELECT many FROM sales"), caplog.messages) == ([(5,)], [])
     assert router.calls == {"read": 5, "write": 5}
@@ -138,9 +140,12 @@ def test_the_remedy_counts_each_event_and_the_store_asks_the_router_nothing(driv
 
 @with_django
 @pytest.mark.parametrize("kind", [ReadOnlyRouter, OtherDatabaseRouter])
-def test_a_model_of_another_database_is_not_reported(driver, run, caplog, kind):
-    router = run(kind, read)
-    assert (router.calls, caplog.messages) == ({"read": 5, "write": 1}, [])
+def test_a_model_of_another_database_is_read_from_there(driver, run, kind):
+    async def handle(event, db):
+        aliases.add(sales_model().objects.db)
+
+    aliases = set()
+    assert {run(kind, handle).replica} == aliases
 
 
 @with_django
@@ -153,11 +158,12 @@ def test_the_stores_question_does_not_count_as_a_write(driver, run):
 
 
 @with_django
-def test_a_read_after_the_commit_is_not_reported(driver, run, caplog):
+def test_a_read_after_the_commit_goes_to_the_replica(driver, run):
     async def handle(event, db):
-        db.on_commit(lambda: sales_model().objects.get(pk=1))
+        db.on_commit(lambda: aliases.add(sales_model().objects.db))
 
-    assert (run(Router, handle).calls, caplog.messages) == ({"read": 5}, [])
+    aliases = set()
+    assert {run(Router, handle).replica} == aliases
 
 
 @with_django

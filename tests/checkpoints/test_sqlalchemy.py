@@ -1,15 +1,15 @@
 """A handler's session behaves like one that the application has opened itself."""
 
-import logging
 import threading
+from functools import partial
 
 import pytest
 import sqlalchemy
 from sqlalchemy import NullPool, StaticPool, orm, text
 
-from tests.bridge.using import BLOCKING
+from tests.bridge.using import BLOCKING, write
 from tests.checkpoints.drivers import ALCHEMY, Alchemy, each_driver, inserting, replicas
-from tests.checkpoints.models import ROWS, SETUP
+from tests.checkpoints.models import ROWS, SETUP, SqliteModel
 from tests.checkpoints.orm import INSERT, SQLITE, Base, Line, Order, Seen, offset, plain, sessions_of
 from tests.checkpoints.shop import PARK, settings, shop, start
 from trio_extreme import InvalidArgument, Retry
@@ -229,14 +229,59 @@ def test_a_static_pool_is_warned_of_and_a_query_does_not_double_an_event(setting
     engine.dispose()
 
 
-def test_a_schema_translate_map_is_warned_of_unless_the_store_has_a_schema(caplog):
-    engine = Alchemy(BLOCKING, "psycopg").engine("postgresql://localhost/shop")
-    blue = engine.execution_options(schema_translate_map={None: "blue"})
-    SqlAlchemyCheckpoints(engine)
-    SqlAlchemyCheckpoints(blue, schema="blue")
-    assert caplog.text == ""
-    SqlAlchemyCheckpoints(orm.sessionmaker(blue))
-    assert [(each.levelno, "own schema=" in each.getMessage()) for each in caplog.records] == [(logging.WARNING, True)]
+@each_driver(["asyncpg", "psycopg"])
+@pytest.mark.parametrize("options", [{}, {"partitions": 2}], ids=str)
+def test_tenants_with_a_schema_map_need_their_own_checkpoints(driver, start, shop, dsn, options):
+    def handle(number, db):
+        db.add(Seen(number=number))
+
+    shop.append(2)
+    for tenant in "north", "south":
+        shop.query(f"CREATE SCHEMA {tenant}; CREATE TABLE {tenant}.seen (number int)")
+        engine = driver.engine(dsn, poolclass=sqlalchemy.NullPool)
+        engine = engine.execution_options(schema_translate_map={None: tenant})
+        with pytest.raises(InvalidArgument, match=f"map {{None: '{tenant}'}}.*pass the tenant's schema as schema="):
+            SqlAlchemyCheckpoints(engine)
+        start(plain(driver, handle), store=SqlAlchemyCheckpoints(engine, schema=tenant), **options).until(
+            lambda tenant=tenant: len(shop.query(f"TABLE {tenant}.seen")) == 2
+        )
+        # Tenants whose listeners have their own names share the table in `public`.
+        start(plain(driver, handle), store=SqlAlchemyCheckpoints(engine, schema="public"), name=tenant).until_at(1)
+    assert shop.query("SELECT name FROM public.trio_extreme_checkpoints ORDER BY 1") == [("north",), ("south",)]
+
+
+@pytest.mark.parametrize("url", ["mysql+pymysql://localhost/shop", "sqlite:///shop.db"])
+def test_a_schema_map_is_rejected_in_other_databases_too(url):
+    engine = sqlalchemy.create_engine(url)
+    with pytest.raises(InvalidArgument, match="an engine whose URL names its database"):
+        SqlAlchemyCheckpoints(orm.sessionmaker(engine.execution_options(schema_translate_map={None: "north"})))
+    SqlAlchemyCheckpoints(engine.execution_options(schema_translate_map={"reports": None}))
+
+
+def test_a_schema_map_may_name_the_mysql_database_of_its_engine():
+    engine = sqlalchemy.create_engine("mysql+pymysql://localhost/north")
+    assert "dbname=north" in repr(SqlAlchemyCheckpoints(engine.execution_options(schema_translate_map={None: "north"})))
+
+
+def test_tenants_with_their_own_names_can_set_the_map_in_the_handler(settings, tmp_path):
+    def handle(tenant, number, db):
+        db.connection(execution_options={"schema_translate_map": {None: tenant}})
+        db.add(Seen(number=number))
+
+    def attach(connection, _):
+        for tenant, model in models.items():
+            connection.execute(f"ATTACH ? AS {tenant}", [str(model.path)])
+
+    models = {tenant: SqliteModel(tmp_path / f"{tenant}.db") for tenant in ("north", "south")}
+    engine = SQLITE.engine(f"sqlite:///{tmp_path}/shop.db", poolclass=sqlalchemy.NullPool)
+    sqlalchemy.event.listen(engine, "connect", attach)
+    write(settings, 2)
+    for tenant, model in models.items():
+        model.query(SETUP)
+        with replicas(SQLITE, settings, None) as start_replica:
+            store = SqlAlchemyCheckpoints(engine)
+            start_replica(plain(SQLITE, partial(handle, tenant)), store=store, name=tenant).until_at(1)
+    assert [model.rows() for model in models.values()] == [[0, 1], [0, 1]]
 
 
 def test_a_sessionmaker_that_cannot_work_is_rejected():

@@ -1,5 +1,7 @@
 """`trio-extreme parked`."""
 
+import json
+
 import pytest
 import trio
 
@@ -16,8 +18,7 @@ def listen(server, stream, until, *, bad=()):
         if event.checkpoint > until:
             return STOP
         if event.number in bad:
-            # Like an error about a file name that is not UTF-8.
-            raise ValueError(f"no {event.number} \x1b[31m \udcff")
+            raise ValueError(f"no {event.number}")
         handled.append((event.stream, event.number))
         return None
 
@@ -40,12 +41,11 @@ def park(server):
     assert listen(server, "jobs", 4, bad=(1, 2, 4)) == [("jobs", 0), ("jobs", 3)]
 
 
-def test_parked_events_are_listed_with_the_reason(cli, server):
+def test_parked_events_are_listed_with_their_errors(cli, server):
     park(server)
     result = cli("parked jobs-parked")
     assert result.values("parked", "stream", "number", "type", "listener", "error", "reason") == [
-        (parked, "jobs", number, "Asked", "jobs", "ValueError", f"no {number} \x1b[31m \udcff")
-        for parked, number in enumerate([1, 2, 4])
+        (parked, "jobs", number, "Asked", "jobs", "ValueError", None) for parked, number in enumerate([1, 2, 4])
     ]
     assert result.json_lines()[0]["added"].endswith("Z")
     assert result.err == "3 parked; replay leaves them here\n"
@@ -61,9 +61,12 @@ def test_parked_events_are_listed_with_the_reason(cli, server):
 
 def test_parked_events_are_text_on_a_terminal(server):
     park(server)
+    # A link of release 0.14 has a reason. This one is like an error about a file name that is not UTF-8.
+    metadata = json.dumps({"listener": "jobs", "error": "ValueError", "reason": "no 3 \x1b[31m \udcff"})
+    server.append("jobs-parked", NewEvent("$>", b"3@jobs", metadata=metadata.encode()))
     for options, texts in {
-        "": ("0  jobs/1  Asked  ", "Z  ValueError: no 1 \\x1b[31m", "2  jobs/4"),
-        "--show 2": ("stream: jobs", "reason: no 4 \\x1b[31m", "data:", '  {"n":4}'),
+        "": ("0  jobs/1  Asked  ", "Z  ValueError", "2  jobs/4", "Z  ValueError: no 3 \\x1b[31m"),
+        "--show 3": ("stream: jobs", "reason: no 3 \\x1b[31m", "data:", '  {"n":3}'),
     }.items():
         result = run_on_terminal(f"parked jobs-parked {options}")
         assert result.code == 0

@@ -183,6 +183,9 @@ async def test_a_dropped_checkpoint_table(mock_clock, postgres_service, caplog):
         await trio.sleep(3)
         assert "empty the read model and restart the program" in caplog.text
         service.query("DELETE FROM booked")
+        with pytest.raises(CheckpointError, match="was dropped") as refusal:
+            await service.work()
+        service.query(str(refusal.value).partition("and run: ")[2])
         # In a rolling restart, the old replicas are still there.
         await service.check()
     await service.check()

@@ -207,6 +207,6 @@ async def test_emails_are_sent_once_while_their_read_model_moves_to_a_new_name(s
 
 @pytest.mark.postgres
 async def test_emails_are_sent_once_while_their_read_model_moves_to_a_version(mock_clock, postgres_service):
-    version = ReadModelVersion("reports", "1", on_outside_setup="raise")
+    version = ReadModelVersion("reports", "1")
     store = postgres_service.store(version=version)
     await check_separation(postgres_service, f"{version.schema}.booked", checkpoints=store)

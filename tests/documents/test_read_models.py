@@ -170,7 +170,7 @@ async def check_join(make_listener, *more):
         pytest.param(JOIN, {"on_error": DeadLetter()}, [], nullcontext, id="raises"),
         pytest.param(SILENT_JOIN, {"on_error": DeadLetter()}, [], fails_on_order, id="silent"),
         pytest.param(SILENT_JOIN, {}, [], nullcontext, id="silent-by-default"),
-        pytest.param(SILENT_JOIN, {"on_error": Retry(1_000_000)}, [], nullcontext, id="silent-with-retry"),
+        pytest.param(SILENT_JOIN, {"on_error": Retry(None)}, [], nullcontext, id="silent-with-retry"),
         pytest.param(
             JOIN, {"on_error": DeadLetter()}, [("customer-1", NewEvent("Left"))], fails_on_order, id="deleted"
         ),

@@ -22,7 +22,8 @@ class Member:
 
 async def teams_among(written, types):
     """Return the bodies that a listener for new teams gets."""
-    handlers = Handlers(types)
+    # It also gets the events of members.
+    handlers = Handlers(types, strict=False)
     teams = []
 
     @handlers.on(Team.Created)

@@ -66,18 +66,14 @@ async def test_stop_ends_the_listener_before_the_failed_event(conn, store, seen,
 
 
 @pytest.mark.server
-async def test_park_appends_one_link_with_the_reason(conn, store, seen):
+async def test_park_appends_one_link_with_the_class_of_the_error(conn, store, seen):
     await conn.append(unique("people"), new_events(3))
     seen.errors = {1: [KeyError("the reason")]}
     await run_for(listen(conn, seen, checkpoints=store, on_error=Park(unique("parked"))))
     assert (seen.checkpoints, store.stored) == ([0, 2], ["0", "1", "2"])
     event = await conn.read_event(unique("parked"), 0)
     assert (event.stream, event.number, event.data) == (unique("people"), 1, b"1")
-    assert json.loads(event.link.metadata) == {
-        "listener": unique("people"),
-        "error": "KeyError",
-        "reason": "'the reason'",
-    }
+    assert json.loads(event.link.metadata) == {"listener": unique("people"), "error": "KeyError"}
     # If it dies before it stores the checkpoint, the event is still parked only once.
     await store.store(unique("people"), "0@" + unique("people"))
     seen.errors = {1: [KeyError("the reason")]}

@@ -68,8 +68,8 @@ async def loans(conn):
 
 
 @pytest.mark.server
-async def test_by_default_an_unknown_type_is_skipped(conn, loans):
-    handlers, bodies = replica(old_types(), Lent)
+async def test_an_unknown_type_is_skipped_on_request(conn, loans):
+    handlers, bodies = replica(old_types(), Lent, strict=False)
     listener = listen(conn, handlers, unique("loans"))
     await run_for(listener)
     assert (bodies, listener.status.last_error) == ([Lent("ana")], None)
@@ -79,7 +79,7 @@ async def test_by_default_an_unknown_type_is_skipped(conn, loans):
 @pytest.mark.server
 async def test_a_strict_old_replica_leaves_a_new_version_to_a_new_one(conn, loans, batch):
     store = MemoryCheckpoints()
-    (old, seen_by_old), (new, seen_by_new) = replica(old_types(), Lent, strict=True), replica(new_types(), LentV2)
+    (old, seen_by_old), (new, seen_by_new) = replica(old_types(), Lent), replica(new_types(), LentV2)
     with pytest.raises(UnknownEventType, match=f"event 3 of stream '{unique('loans')}'"):
         await listen(conn, old, unique("loans"), checkpoints=store, batch=batch).run()
     await run_for(listen(conn, new, unique("loans"), checkpoints=store))
@@ -87,7 +87,7 @@ async def test_a_strict_old_replica_leaves_a_new_version_to_a_new_one(conn, loan
 
 
 async def test_strict_handlers_pass_what_is_known_named_or_of_the_system(conn, loans):
-    handlers, bodies = replica(new_types(), LentV2, strict=True)
+    handlers, bodies = replica(new_types(), LentV2)
     others = []
 
     @handlers.on("Named")

@@ -19,7 +19,6 @@ class Rule(Enum):
     ON_ERROR = "Retry with `on_error`."
     RUNS_AGAIN = "Expect to run again,"
     WAIT = "Wait for your tasks and threads,"
-    NEW_ROW = "Yield a new row each time to `executemany`."
     WHOLE_BATCH = "In a batch, whatever lasts until the commit lasts for the whole batch."
     MYSQL = "the driver closes its connection if a `TaskGroup` or a timeout cancels a statement."
 
@@ -91,7 +90,6 @@ BREACHES = [
     Breach("returns_before_its_task_has_begun", "batch", Rule.WAIT, UNCERTAIN),
     # The `db` of an atomic patch or a rebuild is still open in the next call.
     Breach("returns_before_its_task_has_begun", "!atomic !rebuild", Rule.WAIT, DAMAGE),
-    Breach("yields_the_same_row_twice", "", Rule.NEW_ROW, DAMAGE),
     Breach("expects_set_local_to_end_with_its_event", "partitions batch", Rule.WHOLE_BATCH, UNCERTAIN),
     Breach("expects_set_local_to_end_with_its_event", "batch|atomic|rebuild", Rule.WHOLE_BATCH, DAMAGE),
     Breach("always_fails_in_a_task_group", "mariadb", Rule.MYSQL, ENDLESS),

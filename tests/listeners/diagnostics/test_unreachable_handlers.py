@@ -1,6 +1,8 @@
-"""`run_listeners` warns of a handler whose events none of its listeners can receive."""
+"""A handler whose events none of its listeners can receive is rejected."""
 
+import re
 from dataclasses import dataclass
+from functools import partial
 from unittest.mock import AsyncMock
 
 import pytest
@@ -9,14 +11,17 @@ from tests.support.apis import each_api, handle_until
 from trio_extreme import (
     ALL,
     ANY,
+    END,
     EventTypes,
     FanoutListener,
     Filter,
     GroupListener,
     Handlers,
+    InvalidArgument,
     Listener,
     MemoryCheckpoints,
     NewEvent,
+    PostgresCheckpoints,
     run_listeners,
 )
 from trio_extreme.telemetry import instrument
@@ -47,24 +52,26 @@ def listener(conn, handlers, selection=ORDERS, **options):
     return Listener(conn, stream, handlers, filter=only, checkpoints=MemoryCheckpoints(), **options)
 
 
-def warned_of(caplog):
-    return [record.args[1] for record in caplog.records if "never delivers" in record.msg]
-
-
 @pytest.fixture
-def reported(caplog):
-    async def run(*listeners):
-        caplog.clear()
-        async with run_listeners(*listeners):
-            return warned_of(caplog)
+def reported():
+    """A function that starts listeners, and returns the types for which they are rejected. `errors` has the texts."""
 
+    async def run(*listeners):
+        try:
+            async with run_listeners(*listeners):
+                return []
+        except InvalidArgument as error:
+            run.errors.append(str(error))
+            return re.findall(r"has a handler for (.*), but", str(error))
+
+    run.errors = []
     return run
 
 
 @each_api
 @pytest.mark.parametrize("version", ["4.1.1", "26.1"])
 @pytest.mark.parametrize("is_traced", [False, True])
-def test_the_warning_comes_once_and_a_wider_filter_delivers_the_events(face, version, is_traced, caplog):
+def test_a_narrow_filter_is_rejected_and_a_wider_one_delivers_the_events(face, version, is_traced):
     seen = []
 
     async def note(event):
@@ -78,14 +85,17 @@ def test_the_warning_comes_once_and_a_wider_filter_delivers_the_events(face, ver
             await face.do(conn.delete_stream("orders-1", expected=ANY, hard=True))
             written = await face.do(conn.append("orders-2", NewEvent("OrderPlaced")))
             handle = face.module.Handlers.all(instrument(conn).traced(handlers)) if is_traced else handlers
-            for only in ORDERS, Filter.by_stream("orders-"):
-                made = face.module.Listener(conn, ALL, handle, filter=only, checkpoints=MemoryCheckpoints())
-                await handle_until(face, made, written)
-                assert warned_of(caplog) == [f"'Refunded', '{DELETED}'"]
+            make = partial(face.module.Listener, conn, ALL, handle, checkpoints=MemoryCheckpoints())
+            lost = re.escape(f"has a handler for 'Refunded', '{DELETED}', but")
+            with pytest.raises(InvalidArgument, match=lost):
+                await handle_until(face, make(filter=ORDERS), written)
+            with pytest.raises(InvalidArgument, match=lost):
+                await face.do(make(filter=ORDERS).run())
+            await handle_until(face, make(filter=Filter.by_stream("orders-")), written)
 
     with serve_event_store(version=version) as serving:
         face.run(main(serving.settings))
-    assert seen == ["OrderPlaced", "Refunded", DELETED, "OrderPlaced"]
+    assert seen == ["Refunded", DELETED, "OrderPlaced"]
 
 
 @pytest.mark.parametrize(
@@ -162,14 +172,42 @@ async def test_the_users_code_may_choose_another_function(conn, reported):
         assert await reported(listener(conn, handle, Filter.by_type("Sealed"))) == []
 
 
-async def test_a_fanout_listener_needs_no_older_names_and_no_rebuild(conn, reported, caplog):
+async def test_a_fanout_listener_needs_no_older_names_and_no_rebuild(conn, reported):
     types = EventTypes()
     types.add(OrderPlaced, older={"Bought": None})
     handlers = handling(OrderPlaced, types=types)
     assert await reported(FanoutListener(conn, ALL, handlers, filter=ORDERS)) == []
     assert await reported(FanoutListener(conn, ALL, handlers, filter=Filter.by_type("Paid"))) == ["'OrderPlaced'"]
-    assert "rebuild" not in caplog.text
+    assert "rebuild" not in reported.errors[-1]
     both = FanoutListener(conn, ALL, handlers, filter=ORDERS), listener(conn, handlers, name="totals")
     assert await reported(*both) == ["'Bought'"]
-    assert "listener 'totals' has" in caplog.text
-    assert "rebuild" in caplog.text
+    assert "listener 'totals' has" in reported.errors[-1]
+    assert "rebuild" in reported.errors[-1]
+
+
+async def test_a_listener_that_starts_at_the_end_needs_no_older_names_and_no_rebuild(conn, reported):
+    types = EventTypes()
+    types.add(OrderPlaced, older={"Bought": None})
+    handlers = handling(OrderPlaced, types=types)
+    assert await reported(listener(conn, handlers, start=END)) == []
+    assert await reported(listener(conn, handlers, Filter.by_type("Paid"), start=END)) == ["'OrderPlaced'"]
+    assert "rebuild" not in reported.errors[-1]
+
+
+async def test_listeners_that_share_their_handlers_need_one_block(conn, reported):
+    handlers = handling("OrderPlaced", "Refunded")
+    orders, refunds = listener(conn, handlers), listener(conn, handlers, Filter.by_type("Refunded"), name="refunds")
+    with pytest.raises(InvalidArgument, match=r"run both in one run_listeners\(\) block"):
+        await orders.run()
+    await conn.append("orders-1", [NewEvent("OrderPlaced"), NewEvent("Refunded")])
+    async with run_listeners(orders, refunds) as running:
+        await running.settle()
+    assert (orders.status.handled, refunds.status.handled) == (1, 1)
+    assert await reported(listener(conn, handling("OrderPlaced"))) == []
+
+
+@pytest.mark.postgres
+async def test_a_listener_with_partitions_is_rejected(conn, dsn):
+    options = {"filter": Filter.exclude_system(), "checkpoints": PostgresCheckpoints(dsn), "partitions": 2}
+    with pytest.raises(InvalidArgument, match="never delivers"):
+        await Listener(conn, ALL, handling(DELETED), **options).run()

@@ -415,9 +415,11 @@ async def test_a_model_cannot_swallow_the_error_of_a_statement_that_another_has_
 
 
 async def test_a_strict_model_rejects_an_event_for_all(conn, seen):
+    everything = Handlers()
+    everything.otherwise(seen)
     await conn.append("people", sales(1))
     with pytest.raises(UnknownEventType):
-        await run_for(listen(conn, Handlers.all(model_of(seen), Handlers(EventTypes(Priced), strict=True))))
+        await run_for(listen(conn, Handlers.all(everything, Handlers(EventTypes(Priced)))))
     assert seen.checkpoints == []
 
 

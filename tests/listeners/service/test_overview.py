@@ -9,7 +9,9 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
+from tests.bridge.using import in_thread
 from tests.checkpoints.models import SqliteModel
+from tests.checkpoints.own_stores import in_shops, shop
 from tests.listeners.dead_letters.bank import SETUP, Bank
 from tests.support.listening import Seen, listen, run_for
 from trio_extreme import (
@@ -29,6 +31,8 @@ from trio_extreme.checkpoints.sql.statuses import StatusTable
 from trio_extreme.checkpoints.sql.store import OBSERVER, open_session
 from trio_extreme.checkpoints.threads import run_inline
 from trio_extreme.listeners.service.overview import PartitionView, load_overview
+
+__all__ = ["shop"]
 
 EVENT = {"stream": "people", "number": 0}
 
@@ -339,3 +343,14 @@ async def test_a_failure_to_remove_the_status_at_the_end_is_not_logged(conn, sto
     async with run_listeners(listen(conn, Seen(), checkpoints=store)):
         await trio.sleep(1)
     assert caplog.text == ""
+
+
+@in_shops()
+async def test_a_block_that_fails_leaves_its_error(shop):
+    async def fail(event, db):
+        raise KeyError
+
+    with pytest.raises(KeyError):
+        await shop.handle_all(1, fail, partitions=2 if shop.is_postgres else None)
+    (failure,) = in_thread(trio.run, load_overview, shop.store()).result().failures
+    assert (failure.listener, failure.error) == ("people", "KeyError")
