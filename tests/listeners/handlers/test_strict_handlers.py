@@ -163,7 +163,7 @@ def booking(types):
     return handlers, booked
 
 
-@pytest.mark.parametrize("options", [{}, {"batch": 10}, {"concurrency": 4}], ids=str)
+@pytest.mark.parametrize("options", [{}, {"batch": 10}, {"concurrency": 4, "key": lambda event: event.stream}])
 async def test_retry_waits_for_the_key_of_an_envelope(conn, options):
     handlers, booked = booking(types := Envelopes())
     written = await conn.append("people", [sealed("new", 0), sealed("old", 1)])
