@@ -178,14 +178,17 @@ def test_a_clean_restore_loads_a_dump_with_or_without_the_trace(work, dsn, tmp_p
 
 
 @pytest.mark.postgres
-def test_a_role_that_does_not_own_its_schema_starts_without_a_trace(work, dsn):
+@pytest.mark.parametrize("is_hardened", [False, True])
+def test_a_role_that_does_not_own_its_schema_starts_without_a_trace(work, dsn, is_hardened):
+    if is_hardened:
+        query(dsn, "REVOKE SELECT ON pg_description FROM PUBLIC")
     query(dsn, f"CREATE SCHEMA people; CREATE ROLE guest LOGIN PASSWORD '{PASSWORD}'")
     query(dsn, "GRANT ALL ON SCHEMA people TO guest")
     try:
         work(f"{dsn}?user=guest", schema="people")
         assert (rows_in(dsn, "people"), query(dsn, COMMENT)) == ([0], [(None,)])
     finally:
-        query(dsn, "DROP OWNED BY guest; DROP ROLE guest")
+        query(dsn, "GRANT SELECT ON pg_description TO PUBLIC; DROP OWNED BY guest; DROP ROLE guest")
 
 
 @pytest.mark.postgres

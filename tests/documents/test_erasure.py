@@ -18,6 +18,7 @@ from trio_extreme import (
     DeadLetter,
     Filter,
     Handlers,
+    InvalidArgument,
     Listener,
     NewEvent,
     PostgresCheckpoints,
@@ -57,6 +58,7 @@ UNTOLD = {
     "exclude-system": Source(ALL, Filter.exclude_system(), ON_ALL),
     "category-with-the-handler-for-all": Source("$ce-profile", None, ON_ALL),
     "event-type": Source("$et-Named", None, ON_ALL + ON_CATEGORY),
+    "index": Source(ALL, Filter.by_index("$idx-all"), ON_ALL),
 }
 
 
@@ -200,24 +202,10 @@ async def test_the_row_is_gone_at_once_and_after_a_rebuild_before_and_after_the_
 
 
 @pytest.mark.parametrize(("source", "database"), cases(UNTOLD, ["event-type"]), indirect=["database"])
-async def test_a_listener_that_is_not_told_keeps_the_row_until_a_rebuild(source, database):
-    async with open_library(source, database) as library:
-        assert await library.register() == PEOPLE
-        assert await library.erase() == PEOPLE
-        # Only the log still has the deleted events.
-        assert await library.rebuild() == (PEOPLE if source.stream == ALL else KEPT)
-        await library.scavenge()
-        assert await library.rebuild() == KEPT
-
-
-@pytest.mark.parametrize("database", [("sqlite", None, "26.1")], indirect=True)
-async def test_a_listener_to_an_index_keeps_the_row_until_a_rebuild_after_the_scavenge(database):
-    async with open_library(Source(ALL, Filter.by_index("$idx-all"), ON_ALL), database) as library:
-        assert await library.register() == PEOPLE
-        assert await library.erase() == PEOPLE
-        assert await library.rebuild() == PEOPLE
-        await library.scavenge()
-        assert await library.rebuild() == KEPT
+async def test_a_listener_that_would_not_get_the_deletion_is_rejected(source, database):
+    with pytest.RaisesGroup(pytest.RaisesExc(InvalidArgument, match=r"handler for '\$streamDeleted'")):
+        async with open_library(source, database):
+            pass
 
 
 async def test_a_link_to_an_event_that_has_only_expired_keeps_the_row(tmp_path):
