@@ -10,7 +10,7 @@ from .settings import conn
 
 
 def check_version() -> None:
-    reports.VERSION.check_sources([events.__file__, reports.__file__], checksum="3806f0c2c38b")
+    reports.VERSION.check_sources([events.__file__, reports.__file__], checksum="6e2db17dea9b")
 
 
 async def build(listener: aio.Listener) -> list[DeadLetterEntry]:

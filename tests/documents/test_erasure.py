@@ -58,7 +58,6 @@ UNTOLD = {
     "exclude-system": Source(ALL, Filter.exclude_system(), ON_ALL),
     "category-with-the-handler-for-all": Source("$ce-profile", None, ON_ALL),
     "event-type": Source("$et-Named", None, ON_ALL + ON_CATEGORY),
-    "index": Source(ALL, Filter.by_index("$idx-all"), ON_ALL),
 }
 
 
@@ -101,7 +100,7 @@ def database(request, tmp_path):
     return Database(PostgresCheckpoints(address, setup=SETUP), partial(query, address), "%s", *rest)
 
 
-def handlers_of(code, mark):
+def handlers_of(code, mark, *, gets_loans=True):
     """Return the handlers of the page, and those of the other events, which follow its second step."""
     names = {"handlers": Handlers()}
     exec(code.replace("%s", mark), names)  # noqa: S102 - our own guide
@@ -111,11 +110,12 @@ def handlers_of(code, mark):
     async def named(event, db):
         await db.execute("INSERT INTO profiles VALUES (%s, %s)".replace("%s", mark), [event.stream, event.json()])
 
-    @handlers.on("Lent")
     async def lent(event, db):
         await db.execute("DELETE FROM loans WHERE stream = %s".replace("%s", mark), [event.stream])
         await db.execute("INSERT INTO loans VALUES (%s, %s)".replace("%s", mark), [event.stream, event.json()])
 
+    if gets_loans:
+        handlers.on("Lent")(lent)
     return handlers
 
 
@@ -179,7 +179,7 @@ async def open_library(source, database):
         listener = Listener(
             conn,
             source.stream,
-            handlers_of(source.code, database.mark),
+            handlers_of(source.code, database.mark, gets_loans=source.stream != "$et-Named"),
             filter=source.filter,
             checkpoints=database.store,
             on_error=DeadLetter(),
@@ -206,6 +206,18 @@ async def test_a_listener_that_would_not_get_the_deletion_is_rejected(source, da
     with pytest.RaisesGroup(pytest.RaisesExc(InvalidArgument, match=r"handler for '\$streamDeleted'")):
         async with open_library(source, database):
             pass
+
+
+@pytest.mark.parametrize("source", [Source("$et-Named", None, ""), Source(ALL, Filter.by_index("$idx-all"), "")])
+@pytest.mark.parametrize("database", [("sqlite", None, "26.1")], indirect=True)
+async def test_a_source_that_reports_no_deletion_keeps_the_row_until_a_rebuild(source, database):
+    async with open_library(source, database) as library:
+        assert await library.register() == PEOPLE
+        assert await library.erase() == PEOPLE
+        # An index has the deleted events until the scavenge.
+        assert await library.rebuild() == (PEOPLE if source.stream == ALL else KEPT)
+        await library.scavenge()
+        assert await library.rebuild() == KEPT
 
 
 async def test_a_link_to_an_event_that_has_only_expired_keeps_the_row(tmp_path):
