@@ -154,7 +154,7 @@ class SoldWithDiscount:
 def release_with(sold):
     types = EventTypes()
     types.add(sold, name="Sold")
-    handlers = Handlers(types, strict=True)
+    handlers = Handlers(types)
 
     @handlers.on(sold)
     async def add(event, db):
