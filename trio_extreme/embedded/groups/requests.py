@@ -27,6 +27,11 @@ TICK = 1.0
 """Seconds between two calls of `Group.tick`."""
 
 _ID_SIZE = 16
+_CHANGES = (
+    Command.CREATE_PERSISTENT_SUBSCRIPTION,
+    Command.UPDATE_PERSISTENT_SUBSCRIPTION,
+    Command.DELETE_PERSISTENT_SUBSCRIPTION,
+)
 
 
 class Groups:
@@ -155,6 +160,14 @@ class Groups:
             return is_allowed(self._store, identity, Right.WRITE, SETTINGS_STREAM)
         return has_role(identity, (ADMINS, OPERATORS))
 
+    def denies(self, request: Request) -> bool:
+        """Return whether this is a request to change or join a group, from a user who may not do that."""
+        if request.command == Command.CONNECT_TO_PERSISTENT_SUBSCRIPTION:
+            is_refused = request.identity is None and self._version.refuses_anonymous_consumers
+            stream = request.message.event_stream_id
+            return is_refused or not is_allowed(self._store, request.identity, Right.READ, stream)
+        return request.command in _CHANGES and not self.may_change(request.identity)
+
     def _accepts(self, request: Request, settings: Settings) -> bool:
         """Fill in the default strategy and check the settings. If they are invalid, reply as this server does."""
         if not settings.named_consumer_strategy:
@@ -207,8 +220,7 @@ class Groups:
         require(size >= 0, f"{size} messages in flight")
         require((client, correlation) not in self._consumers, "the correlation id is in use")
         group = self.find(stream, message.subscription_id)
-        is_refused = identity is None and self._version.refuses_anonymous_consumers
-        if is_refused or not is_allowed(self._store, identity, Right.READ, stream):
+        if self.denies(request):
             request.reply(Command.SUBSCRIPTION_DROPPED, schema.SubscriptionDropped(reason=DropReason.AccessDenied))
             return
         if group is None or group.is_full:
