@@ -2,7 +2,8 @@
 
 import json
 import ssl
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
+from dataclasses import asdict
 
 import pytest
 import trio
@@ -14,29 +15,27 @@ from tests.support.grpc_nodes import open_over_grpc
 from tests.support.helpers import assert_nothing_left, new_events
 from trio_extreme import (
     ALL,
-    END,
-    START,
     ConsumerStrategy,
     Credentials,
     Filter,
     NewEvent,
     PersistentSettings,
+    ServerError,
     Settings,
     open_admin,
     open_connection,
 )
 from trio_extreme.embedded import open_cluster, open_node
-from trio_extreme.operations.group_settings import compare_page
-from trio_extreme.operations.persistent import UpdateGroup
+from trio_extreme.operations.group_settings import read_page
 from trio_extreme.wire.commands import Command
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 CONFIGURATION = "$persistentSubscriptionConfig"
+RETRYING = PersistentSettings(max_retry_count=3)
 OPS = Credentials("ops", "changeit")
 CHANGES = {
-    "resolve_link_tos": True,
-    "start_from": START,
+    "resolve_link_tos": False,
     "message_timeout": 1.2345,
     "record_statistics": True,
     "live_buffer_size": 400,
@@ -91,15 +90,15 @@ async def updates(node, conn, *arguments, **options):
 )
 async def test_the_next_start_of_a_service_keeps_the_events_that_wait(version, protocol, user):
     async with connected(version, protocol, user) as (node, conn):
-        assert await conn.ensure_persistent("mails", "g", update=True) is True
+        assert await conn.ensure_persistent("mails", "g", RETRYING, update=True) is True
         await conn.append("mails", new_events(5))
-        assert not await updates(node, conn, "mails", "g")
+        assert not await updates(node, conn, "mails", "g", RETRYING)
         assert await drain_numbers(conn, "mails") == [0, 1, 2, 3, 4]
 
 
 @pytest.mark.parametrize(("protocol", "user"), [("tcp", "admin"), slow("tcp", "ops"), slow("only grpc", "ops")])
 async def test_each_setting_is_compared(protocol, user):
-    assert CHANGES.keys() == vars(PersistentSettings()).keys()
+    assert {*CHANGES, "start_from"} == asdict(PersistentSettings()).keys()
     settings = PersistentSettings()
     async with connected("23.10", protocol, user) as (node, conn):
         await conn.create_persistent("a/b ž", "other", settings.replace(**CHANGES))
@@ -121,7 +120,7 @@ async def test_a_group_without_timed_checkpoints_is_not_updated(version, protoco
         assert await drain_numbers(conn, "jobs") == [0, 1, 2, 3, 4]
         at = node.settings.replace(grpc=True, port=node.http_port) if protocol != "tcp" else node.settings
         async with open_admin(at, connect=node.connect) as admin:
-            assert (await admin.group("jobs", "g")).settings == settings
+            assert (await admin.group("jobs", "g")).settings == settings.replace(start_from=0)
 
 
 @pytest.mark.parametrize(("shown", "is_same"), [(0, True), (2**31 - 1, True), (-(2**31), True), (2**31 - 2, False)])
@@ -139,22 +138,7 @@ def test_servers_show_no_timed_checkpoints_as_either_end_of_32_bits(shown, is_sa
         "namedConsumerStrategy": "RoundRobin",
     }
     page = json.dumps({"eventStreamId": "s", "groupName": "g", "config": config}).encode()
-    update = UpdateGroup("s", "g", PersistentSettings(checkpoint_after_time=0), repeatable=True)
-    assert compare_page(update, page) == ("-1", {} if is_same else {"checkpoint_after_time": shown / 1000})
-
-
-async def test_starts_are_compared_as_the_server_has_them():
-    async with open_over_grpc() as (node, conn):
-        position = (await conn.append("s", NewEvent("E"))).position
-        await conn.append("s", NewEvent("E"))
-        for stream, pairs in (
-            ("s", [(START, 0), (END, -1), (1, 1)]),
-            (ALL, [(START, START), (position, position), (await conn.head(),) * 2, (END, END)]),
-        ):
-            await conn.create_persistent(stream, "g")
-            for pair in pairs:
-                both = [PersistentSettings(start_from=start) for start in pair]
-                assert [await updates(node, conn, stream, "g", settings) for settings in both] == [True, False], pair
+    assert read_page("s", "g", page).settings["checkpoint_after_time"] == (0 if is_same else shown / 1000)
 
 
 async def test_a_strategy_that_grpc_cannot_update_can_be_ensured_again():
@@ -166,8 +150,8 @@ async def test_a_strategy_that_grpc_cannot_update_can_be_ensured_again():
 
 async def test_the_credentials_of_the_call_are_used_to_look():
     async with connected("23.10", "tcp", "", password="") as (node, conn):
-        await conn.create_persistent("s", "g", credentials=OPS)
-        assert not await updates(node, conn, "s", "g", credentials=OPS)
+        await conn.create_persistent("s", "g", RETRYING, credentials=OPS)
+        assert not await updates(node, conn, "s", "g", RETRYING, credentials=OPS)
 
 
 @pytest.mark.slow
@@ -176,9 +160,9 @@ async def test_an_operator_sees_the_settings_in_a_cluster():
         seeds = [(node.host, node.http_port) for node in cluster.nodes]
         settings = Settings(nodes=seeds, username="ops", password="changeit")
         async with open_connection(settings, connect=cluster.connect) as conn:
-            await conn.create_persistent("s", "g")
+            await conn.create_persistent("s", "g", RETRYING)
             for _ in cluster.nodes:
-                assert not await updates(cluster.master, conn, "s", "g")
+                assert not await updates(cluster.master, conn, "s", "g", RETRYING)
                 cluster.resign()
                 await trio.sleep(10)
 
@@ -195,7 +179,7 @@ async def hang(host, port):
 
 
 @pytest.mark.parametrize("connect_to_web", [refuse, hang])
-async def test_without_the_web_interface_an_operator_updates(connect_to_web):
+async def test_without_the_web_interface_an_operator_cannot_update(connect_to_web):
     async with open_node(port=None, version="23.10") as node:
 
         def connect(host, port):
@@ -204,7 +188,9 @@ async def test_without_the_web_interface_an_operator_updates(connect_to_web):
         settings = node.settings.replace(username="ops", operation_timeout=0.5)
         async with open_connection(settings, connect=connect) as conn:
             await conn.create_persistent("s", "g")
-            assert await updates(node, conn, "s", "g")
+            assert not await updates(node, conn, "s", "g")
+            with pytest.raises(ServerError, match="set http_port"):
+                await updates(node, conn, "s", "g", RETRYING)
 
 
 async def test_the_usual_web_port_is_not_asked_beside_another_tcp_port():
@@ -219,7 +205,8 @@ async def test_the_usual_web_port_is_not_asked_beside_another_tcp_port():
         settings = node.settings.replace(username="ops", port=1114, http_port=Settings.http_port)
         async with open_connection(settings, connect=connect) as conn:
             await conn.create_persistent("s", "g")
-            assert await updates(node, conn, "s", "g")
+            with pytest.raises(ServerError, match="set http_port"):
+                await updates(node, conn, "s", "g", RETRYING)
     assert ports == {1114}
 
 
@@ -234,7 +221,8 @@ async def test_a_password_that_is_meant_for_tls_needs_it_on_the_web_too(web_has_
         settings = node.settings.replace(username="ops", tls=client, gossip_tls=web_has_tls and client)
         async with open_connection(settings, connect=node.connect) as conn:
             await conn.create_persistent("s", "g")
-            assert await updates(node, conn, "s", "g") is not web_has_tls
+            with nullcontext() if web_has_tls else pytest.raises(ServerError, match="does not show"):
+                assert await updates(node, conn, "s", "g", RETRYING)
 
 
 async def test_a_read_without_an_answer_leaves_time_for_the_update():
@@ -244,8 +232,8 @@ async def test_a_read_without_an_answer_leaves_time_for_the_update():
         assert await updates(node, conn, "s", "g", PersistentSettings(max_retry_count=1))
 
 
-@pytest.mark.parametrize("data", [b"{", b"[]", b'{"entries":[1]}', b'{"entries":[{"stream":"s","group":"g"}]}'])
-async def test_stored_settings_that_make_no_sense_are_not_the_same(data):
+@pytest.mark.parametrize("data", [b"{", b"[]", b'{"entries":[1]}'])
+async def test_stored_settings_that_make_no_sense_are_read_from_the_web_interface(data):
     async with connected("23.10", "tcp") as (node, conn):
         await conn.create_persistent("s", "g")
         await conn.append(CONFIGURATION, NewEvent("PersistentConfig1", data, is_json=True))
@@ -265,7 +253,7 @@ async def test_stored_settings_that_make_no_sense_are_not_the_same(data):
     ids=lambda body: repr(body[-20:]),
 )
 def test_a_page_that_makes_no_sense_says_nothing(body):
-    assert compare_page(UpdateGroup("s", "g", PersistentSettings(), repeatable=True), body) is None
+    assert read_page("s", "g", body) is None
 
 
 # --- filters
@@ -281,29 +269,3 @@ async def test_creating_a_filtered_group_logs_one_warning(method, caplog):
     assert record.levelname == "WARNING"
     assert "group 'g' of $all has a filter" in record.message
     assert "a Listener with the filter" in record.message
-
-
-# --- links
-
-
-@pytest.mark.parametrize("method", ["create_persistent", "ensure_persistent"])
-async def test_creating_a_group_that_delivers_only_links_logs_one_warning(conn, method, caplog):
-    create = getattr(conn, method)
-    await create("order-1", "g")
-    await create("$ce-order", "resolving", PersistentSettings(resolve_link_tos=True))
-    assert not caplog.records
-    for stream in ("$ce-order", "$et-Placed", "$bc-42"):
-        caplog.clear()
-        await create(stream, "g")
-        await conn.ensure_persistent(stream, "g", update=True)
-        (record,) = caplog.records
-        assert record.levelname == "WARNING"
-        assert f"group 'g' of stream {stream!r} delivers links" in record.message
-        assert "resolve_link_tos=True" in record.message
-
-
-@pytest.mark.parametrize(("method", "options"), [("update_persistent", {}), ("ensure_persistent", {"update": True})])
-async def test_so_does_an_update_that_turns_resolving_off(conn, method, options, caplog):
-    await conn.create_persistent("$ce-order", "g", PersistentSettings(resolve_link_tos=True))
-    await getattr(conn, method)("$ce-order", "g", PersistentSettings(message_timeout=60), **options)
-    assert caplog.text.count("delivers links") == 1

@@ -1,79 +1,67 @@
-"""`NakAction.STOP` drops its event, so a WARNING names the ways to stop without a loss."""
+"""`NakAction.STOP` stops the consumer, and the group keeps the event. Servers would take it for an ack."""
 
 from contextlib import suppress
-from unittest.mock import AsyncMock
 
 import pytest
 import trio
 
 from tests.support.apis import each_api
-from trio_extreme import START, GroupListener, NakAction, NewEvent, PersistentSettings, Stop
+from tests.support.draining import drain_numbers
+from tests.support.group_users import OPS, connected, each_protocol
+from tests.support.helpers import new_events
+from trio_extreme import GroupListener, NakAction, PersistentSettings
 from trio_extreme.testing.threaded import serve_event_store
 
-pytestmark = pytest.mark.parametrize("version", ["22.10", "26.1"])
-
-GROUP = ("invoices", "print")
-FROM_START = PersistentSettings(start_from=START)
+NO_RETRIES = PersistentSettings(max_retry_count=0)
 
 
-def count_warnings(caplog):
-    return sum(record.levelname == "WARNING" and "NakAction.STOP" in record.msg for record in caplog.records)
+async def fail_at_1(event):
+    if event.number == 1:
+        raise OSError
 
 
-async def prepare(conn):
-    await conn.append("invoices", [NewEvent("Due"), NewEvent("Due")])
-    await conn.create_persistent(*GROUP, FROM_START)
+async def nak_in_a_loop(conn):
+    async with conn.subscribe_persistent("orders", "g") as events:
+        async for event in events:
+            await (events.nak(event, action=NakAction.STOP) if event.number == 1 else events.ack(event))
 
 
-async def remaining(conn):
-    numbers = set()
-    with trio.move_on_after(10):
-        async with conn.subscribe_persistent(*GROUP) as events:
+async def fail_in_a_loop(conn):
+    with suppress(OSError):
+        async with conn.subscribe_persistent("orders", "g", on_error=NakAction.STOP) as events:
             async for event in events:
-                numbers.add(event.number)
+                await fail_at_1(event)
                 await events.ack(event)
-    return numbers
+
+
+async def fail_in_a_listener(conn):
+    await GroupListener(conn, "orders", "g", fail_at_1, on_error=NakAction.STOP).run()
+
+
+@each_protocol
+@pytest.mark.parametrize("user", ["ops", "shop"])
+@pytest.mark.parametrize("consume", [nak_in_a_loop, fail_in_a_loop, fail_in_a_listener])
+async def test_the_consumer_stops_and_the_next_one_gets_the_event(version, protocol, user, consume, autojump_clock):
+    async with connected(version, protocol, user) as (_, conn):
+        await conn.create_persistent("orders", "g", NO_RETRIES, credentials=OPS)
+        await conn.append("orders", new_events(3))
+        with trio.fail_after(10):
+            await consume(conn)
+        assert sorted(await drain_numbers(conn, "orders")) == [1, 2]
 
 
 @each_api
-def test_each_subscription_warns_once(face, version, caplog):
+@pytest.mark.parametrize("version", ["22.10", "26.1"])
+def test_each_api_keeps_the_event(face, version):
     async def main(settings):
         async with face.block(face.module.open_connection(settings)) as conn:
-            await face.do(conn.append("invoices", [NewEvent("Due"), NewEvent("Due")]))
-            for warnings, action in enumerate([NakAction.SKIP, NakAction.STOP, NakAction.STOP]):
-                group = ("invoices", f"print-{warnings}")
-                await face.do(conn.create_persistent(*group, FROM_START))
-                async with face.block(conn.subscribe_persistent(*group)) as events:
-                    for _ in range(2):
-                        await face.do(events.nak(await face.next(events), action=action))
-                assert count_warnings(caplog) == warnings
+            await face.do(conn.create_persistent("orders", "g", NO_RETRIES))
+            await face.do(conn.append("orders", new_events(1)))
+            for _ in range(2):
+                async with face.block(conn.subscribe_persistent("orders", "g")) as events:
+                    event = await face.next(events)
+                    assert event.number == 0
+                    await face.do(events.nak(event, action=NakAction.STOP))
 
     with serve_event_store(version=version) as server:
         face.run(main(server.settings))
-
-
-async def test_on_error_of_a_loop_warns(conn, caplog):
-    await prepare(conn)
-    with suppress(OSError):
-        async with conn.subscribe_persistent(*GROUP, on_error=NakAction.STOP) as events:
-            async for _ in events:
-                raise OSError
-    assert await remaining(conn) == {1}
-    assert count_warnings(caplog) == 1
-
-
-async def test_break_keeps_the_event(conn):
-    await prepare(conn)
-    async with conn.subscribe_persistent(*GROUP) as events:
-        async for _ in events:
-            break
-    assert await remaining(conn) == {0, 1}
-
-
-@pytest.mark.parametrize(("on_error", "kept", "warnings"), [(NakAction.STOP, set(), 1), (Stop(), {0, 1}, 0)])
-async def test_a_listener_keeps_the_event_or_warns(conn, caplog, on_error, kept, warnings):
-    await prepare(conn)
-    with trio.move_on_after(10):
-        await GroupListener(conn, *GROUP, AsyncMock(side_effect=OSError), on_error=on_error).run()
-    assert await remaining(conn) == kept
-    assert count_warnings(caplog) == warnings

@@ -26,7 +26,6 @@ from trio_extreme import (
     ALL,
     ANY,
     NO_STREAM,
-    START,
     Admin,
     Connection,
     Filter,
@@ -291,10 +290,10 @@ class _ElectionDay(DayOfElections):
                     await events.ack(event)
 
         self.counts["group"] += 1
-        settings = PersistentSettings(start_from=START)
+        settings = PersistentSettings()
         if self._has_slow_start:
             # Servers move the checkpoint of a group with a filter past waiting events, which a restart then loses.
-            settings = PersistentSettings(start_from=START, checkpoint_min_count=_NEVER, checkpoint_max_count=_NEVER)
+            settings = PersistentSettings(checkpoint_min_count=_NEVER, checkpoint_max_count=_NEVER)
         await conn.create_persistent(ALL, "group", settings, filter=Filter.by_stream(_SHARED), credentials=ADMIN)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(consume)

@@ -1,13 +1,14 @@
 """Consumers of a group that give up joining, die, stall, nack events and come back.
 
-Each event is handled by one of them at least once, or parked. Their acks reach the node as long as the connection lives
-on which the events came.
+The group has the default start. Each event that is written once it exists is handled by one of them at least once, or
+parked. Their acks reach the node as long as the connection lives on which the events came.
 """
 
 from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from contextlib import suppress
 from math import inf
 from random import Random
 
@@ -18,7 +19,6 @@ from tests.simulation.ledger import summarize
 from tests.simulation.network import ClientEnd
 from tests.simulation.workloads import Context, Workload
 from trio_extreme import (
-    START,
     ConsumerStrategy,
     NakAction,
     PersistentEvent,
@@ -47,6 +47,8 @@ class Team:
         self.key = f"{stream}::{GROUP}"
         #: Ids of handled events, as an ack names them.
         self.handled: set[bytes] = set()
+        #: The next event number at the time when the first worker had ensured the group.
+        self.first_due: float = inf
 
     def __repr__(self) -> str:
         return f"<Team {self.key}: {len(self.handled)} handled>"
@@ -71,14 +73,15 @@ class Team:
     def _check_checkpoint(self, store: Store, group: Group) -> Iterator[str]:
         last = store.records(checkpoint_stream(self.key))
         offset = json.loads(last[-1].event.data) if last else 0 if store.version.checkpoints_first_unhandled else -1
-        behind = store.last_number(self.stream) - int(offset)
+        behind = store.last_number(self.stream) - max(int(offset), self.first_due - 1)
         if behind >= self.settings.checkpoint_min_count:
             yield f"{self.key}: its checkpoint is {offset}, {behind} behind the last that was handled: {group!r}"
 
     def missing(self, store: Store) -> list[int]:
         """Return the numbers of events that were neither handled nor parked."""
         done = self.handled | set(self._parked(store))
-        return [record.number for record in store.records(self.stream) if record.id not in done]
+        due = (record for record in store.records(self.stream) if record.number >= self.first_due)
+        return [record.number for record in due if record.id not in done]
 
     def _parked(self, store: Store) -> Iterator[bytes]:
         """Parked links point to the resolved event, so they are matched by the number in their metadata."""
@@ -139,6 +142,8 @@ class Worker(Workload):
             except TRANSIENT_ERRORS:
                 await trio.sleep(0.5)
             else:
+                end = self.context.node.store.last_number(self.stream) + 1
+                self._team.first_due = min(self._team.first_due, end)
                 return
 
     async def _consume(self) -> None:
@@ -151,8 +156,10 @@ class Worker(Workload):
             with trio.move_on_after(self.random.uniform(0, 1) if is_impatient else inf) as joining:
                 async with subscription as events:
                     inside, joining.deadline = True, inf
-                    while True:
-                        await self._take(events)
+                    # A nak with STOP ends the loop.
+                    with suppress(StopAsyncIteration):
+                        while True:
+                            await self._take(events)
             if self._team.has_unanswered_join(self.context.node):
                 self.note("gives up a join before its answer")
         except TrioExtremeError as error:
@@ -187,7 +194,7 @@ class Worker(Workload):
         if what == "nap":
             await trio.sleep(self.random.uniform(0, 2 * self._team.settings.message_timeout))
         elif isinstance(what, NakAction):
-            if what in (NakAction.SKIP, NakAction.STOP):
+            if what is NakAction.SKIP:
                 self._team.handled.add(event.ack_id_bytes)
             await events.nak(event, action=what, message="too weak")
 
@@ -206,10 +213,9 @@ class _Crash(Exception):
 
 
 def settings_of(draw: Random, version: ServerVersion) -> PersistentSettings:
-    """Draw the settings of a group, with short timeouts."""
+    """Draw the settings of a group, with short timeouts. The start is the default, and mostly so are links."""
     return PersistentSettings(
-        start_from=START,
-        resolve_link_tos=draw.random() < 0.7,
+        **({} if draw.random() < 0.7 else {"resolve_link_tos": False}),
         message_timeout=draw.choice((1.0, 3.0, 8.0)),
         max_retry_count=draw.choice((1, 10, 500)),
         read_batch_size=draw.choice((1, 5)),

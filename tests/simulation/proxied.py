@@ -32,7 +32,6 @@ FAULTS = ("restart", "stop", "freeze", "upgrade", "restore", "stop of 26.2")
 RECOVERY = 10.0
 """Seconds after the server is back in which everything must flow again."""
 _STREAMS = ("any", "numbered", "bulk", "quiet", "jobs")
-_GROUP = te.PersistentSettings(start_from=te.START)
 _LOST = 12
 """Events that a restore loses of a stream: more than the first page of a search."""
 
@@ -58,7 +57,7 @@ class _ProxyDay(Day):
             self._node = await self._open_node("23.10")
             self._proxy = self._node.faults.proxy(status=self._random.choice((404, 500, 502, 503)))
             async with self._connected(self._node.connect) as direct:
-                await direct.create_persistent("jobs", "g", _GROUP)
+                await direct.create_persistent("jobs", "g")
             async with self._connected(self._proxy.connect, self._login) as self._conn:
                 await self._work()
                 await self._check()
@@ -163,9 +162,10 @@ class _ProxyDay(Day):
                 self._aheads += 1
 
     async def _consume(self):
-        async with self._conn.subscribe_persistent("jobs", "g", auto_ack=True) as events:
+        async with self._conn.subscribe_persistent("jobs", "g") as events:
             async for event in events:
                 self._jobs.add(event.id)
+                await events.ack(event)
 
     # --- the faults
 
@@ -217,7 +217,7 @@ class _ProxyDay(Day):
                     self._lost.update(ids[-_LOST:])
                     del ids[-_LOST:]
                 await target.append(stream, [te.NewEvent("happened", id=each) for each in ids])
-            await target.create_persistent("jobs", "g", _GROUP)
+            await target.create_persistent("jobs", "g")
         # A server that has started remembers no ids.
         self._node.faults.restart()
         await trio.sleep(seconds)

@@ -18,7 +18,6 @@ import trio
 from tests.simulation.day import Day, wall_clock
 from tests.support.service_user import ADMIN, USERS
 from trio_extreme import (
-    START,
     Connection,
     Event,
     FanoutListener,
@@ -138,9 +137,8 @@ class _StallsDay(Day):
                 settings, node.connect, transport_for(settings), rng=self.random_source("client"), now=wall_clock
             )
             async with open_engine(engine) as conn, trio.open_nursery() as nursery:
+                await conn.create_persistent(JOBS, "g", PersistentSettings(message_timeout=600), credentials=ADMIN)
                 await self._write(conn, STORED)
-                group = PersistentSettings(start_from=START, message_timeout=600)
-                await conn.create_persistent(JOBS, "g", group, credentials=ADMIN)
                 for listener in self._listeners(conn):
                     await nursery.start(listener.run)
                 nursery.start_soon(self._write, conn, EVENTS)

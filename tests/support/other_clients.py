@@ -2,8 +2,9 @@
 
 from contextlib import asynccontextmanager
 
-from trio_extreme import NewEvent, open_connection
+from trio_extreme import NewEvent, PersistentSettings, open_connection
 from trio_extreme.embedded import open_node
+from trio_extreme.operations.persistent import CreateGroup
 
 ODD_MEMBERS = [
     b'"mean":NaN',
@@ -23,7 +24,20 @@ ODD_MEMBERS = [
 """Members of stream metadata that must be written back byte for byte."""
 
 
+class UncheckedSettings(PersistentSettings):
+    def __post_init__(self, *_):
+        """Accept any values, also in the copy that the library makes to fill in the start."""
+
+
+async def create_as_other_clients(conn, stream, group, settings=None, *, filter=None):
+    """Create a group without looking for the end: END is stored as -1. By default, it does not resolve links."""
+    settings = settings or PersistentSettings(resolve_link_tos=False)
+    await conn._engine.requests.call(conn._configure(CreateGroup, stream, group, settings, filter))
+
+
 def unchecked(value, **members):
+    if isinstance(value, PersistentSettings):
+        value = UncheckedSettings(**vars(value))
     for name, member in members.items():
         object.__setattr__(value, name, member)
     return value

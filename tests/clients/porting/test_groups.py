@@ -83,7 +83,6 @@ def test_the_default_strategy_keeps_the_order(store, official, conn):
 
 def test_other_settings(official, conn, settings_of):
     cases = {
-        "at-the-end": ({"from_end": True}, {"start_from": END}),
         "at-an-event": ({"stream_position": 2}, {"start_from": 2}),
         "resolving": ({"resolve_links": True}, {"resolve_link_tos": True}),
         "timing-out": ({"message_timeout": 12.5}, {"message_timeout": 12.5}),
@@ -92,6 +91,15 @@ def test_other_settings(official, conn, settings_of):
         official.create_subscription_to_stream(f"theirs-{name}", "orders", **theirs)
         conn.ensure_persistent("orders", f"ours-{name}", old_settings().replace(**ours))
         assert settings_of(f"ours-{name}") == settings_of(f"theirs-{name}"), name
+
+
+def test_a_group_that_starts_at_the_end(store, official, conn):
+    store.put("orders", "Old")
+    official.create_subscription_to_stream("theirs", "orders", from_end=True)
+    conn.create_persistent("orders", "ours", old_settings().replace(start_from=END))
+    store.put("orders", "New", "Last")
+    for group in ("theirs", "ours"):
+        assert types(up_to_last(conn.subscribe_persistent("orders", group))) == ["New"], group
 
 
 def test_a_group_on_all_streams(store, official, conn):
@@ -107,15 +115,14 @@ def test_a_group_on_all_streams(store, official, conn):
 
 @pytest.mark.parametrize("method", ["update_persistent", "ensure_persistent"])
 def test_an_update_with_one_setting(official, conn, admin, settings_of, method):
-    row = find_row("update_subscription_to_stream")
     update = conn.update_persistent if method == "update_persistent" else partial(conn.ensure_persistent, update=True)
     changes = {"max_retry_count": 3}
-    for group in ("theirs", "ours", "remedied"):
+    for group in ("theirs", "ours"):
         official.create_subscription_to_stream(group, "orders", resolve_links=True, message_timeout=12.5)
     official.update_subscription_to_stream("theirs", "orders", **changes)
     update("orders", "ours", PersistentSettings(**changes))
-    update("orders", "remedied", row.remedy(admin=admin, stream="orders", group="remedied", changes=changes))
-    row.check(theirs=settings_of("theirs"), ours=settings_of("ours"), remedied=settings_of("remedied"))
+    assert settings_of("ours") == settings_of("theirs")
+    assert settings_of("ours")["maxRetryCount"] == 3
 
 
 def test_changes_of_existing_and_missing_groups(store, official, conn, admin, new_group):

@@ -1,12 +1,21 @@
-"""`group update --keep` changes only the settings that it names."""
+"""`group update` changes only the settings that it names."""
 
 import re
 
 import pytest
 
 from tests.cli.shell import run
-from tests.support.other_clients import unchecked
-from trio_extreme import ALL, START, ConsumerStrategy, NewEvent, PersistentSettings
+from tests.support.other_clients import create_as_other_clients, unchecked
+from trio_extreme import (
+    ALL,
+    START,
+    ConsumerStrategy,
+    GroupListener,
+    Handlers,
+    InvalidArgument,
+    NewEvent,
+    PersistentSettings,
+)
 
 UNUSUAL = (
     "--resolve-link-tos --message-timeout 1.001 --max-retry-count 0 --named-consumer-strategy Pinned "
@@ -39,7 +48,7 @@ def test_only_the_named_settings_change(server, monkeypatch, protocol, stream, u
     assert run(f"group create {stream} mail {UNUSUAL} --start-from {start}").code == 0
     before = settings_of(stream)
     # The first value is the default, and the second is valid only with the kept buffer size.
-    result = run(f"group update {stream} mail --keep --max-retry-count 10 --read-batch-size 600")
+    result = run(f"group update {stream} mail --max-retry-count 10 --read-batch-size 600")
     assert result.json()["result"] == "updated"
     assert settings_of(stream) == before | {"max_retry_count": 10, "read_batch_size": 600}
 
@@ -47,39 +56,65 @@ def test_only_the_named_settings_change(server, monkeypatch, protocol, stream, u
 def test_a_conflict_with_a_kept_setting_changes_nothing(admin):
     admin(f"group create orders mail {UNUSUAL}")
     before = settings_of("orders")
-    admin("group update orders mail --keep --checkpoint-min-count 8").assert_fails(2, "--checkpoint-max-count (7)")
-    admin("group update orders other --keep").assert_fails(1, "has no group 'other'")
+    admin("group update orders mail --checkpoint-min-count 8").assert_fails(2, "--checkpoint-max-count (7)")
+    admin("group update orders other").assert_fails(1, "has no group 'other'")
     assert settings_of("orders") == before
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("user", "code", "changes"), [("admin", 0, {"message_timeout": 60}), ("ops", 3, {})])
-def test_without_the_web_interface_only_an_admin_can_keep(admin, server, closed_port, *, user, code, changes):
+@pytest.mark.parametrize(("user", "code", "changes"), [("admin", 0, {"message_timeout": 60}), ("ops", 1, {})])
+def test_without_the_web_interface_only_an_admin_can_update(admin, server, closed_port, *, user, code, changes):
     admin(f"group create orders mail {UNUSUAL}")
     before = settings_of("orders")
     url = f"eventstore://{user}:changeit@{server.address}?http_port={closed_port}&operation_timeout=1"
-    assert admin("group update orders mail --keep --message-timeout 60 --url", url).code == code
+    assert admin("group update orders mail --message-timeout 60 --url", url).code == code
     assert settings_of("orders") == before | changes
 
 
-def test_settings_that_the_library_rejects_are_not_replaced_by_defaults(admin, server):
-    # Other clients allow this.
-    settings = PersistentSettings()
-    object.__setattr__(settings, "checkpoint_max_count", 1)
-    server.call(lambda conn: conn.create_persistent("orders", "mail", settings))
-    admin("group update orders mail --keep --message-timeout 60").assert_fails(1, "without --keep")
-    assert settings_of("orders").items() >= {("checkpoint_max_count", 1), ("message_timeout", 30)}
-    admin("group update orders mail --message-timeout 60")
-    assert settings_of("orders")["message_timeout"] == 60
+def test_ensure_changes_only_the_named_settings_and_flags_can_be_turned_off(admin):
+    admin(f"group create orders mail {UNUSUAL} --start-from 5")
+    before = settings_of("orders")
+    assert admin("group ensure orders mail --update --start-from 0").json()["result"] == "existed"
+    assert admin("group ensure orders mail --update --no-record-statistics").json()["result"] == "updated"
+    admin("group update orders mail --no-resolve-link-tos")
+    assert settings_of("orders") == before | {"record_statistics": False, "resolve_link_tos": False}
 
 
-def test_the_command_in_the_warning_brings_the_events_back(admin, server):
-    settings = PersistentSettings(start_from=START, resolve_link_tos=True)
+@pytest.mark.parametrize(("stream", "resolves"), [("orders", True), (ALL, False)])
+def test_a_new_group_resolves_links_unless_it_is_on_all(server, monkeypatch, stream, resolves):
+    monkeypatch.setenv("TRIO_EXTREME_URL", url_of(server, "grpc"))
+    assert run("group create", stream, "mail").code == 0
+    assert settings_of(stream)["resolve_link_tos"] is resolves
+
+
+@pytest.mark.parametrize("protocol", ["tcp", "grpc"])
+def test_an_update_without_options_stores_the_start(server, monkeypatch, protocol):
+    monkeypatch.setenv("TRIO_EXTREME_URL", url_of(server, protocol, "ops"))
+    server.append("orders", NewEvent("Old"))
+    server.call(lambda conn: create_as_other_clients(conn, "orders", "mail"))
+    server.append("orders", NewEvent("Waiting"))
+    before = settings_of("orders")
+    assert before["start_from"] == "end"
+    assert run("group update orders mail").code == 0
+    assert settings_of("orders") == before | {"start_from": 1}
+    assert run("group restart-all --yes").code == 0
+    assert run("watch orders --group mail --count 1").json()["type"] == "Waiting"
+
+
+def test_the_command_in_the_listeners_error_brings_the_events(admin, server):
+    settings = PersistentSettings(start_from=START, resolve_link_tos=False, message_timeout=60)
     server.call(lambda conn: conn.create_persistent("$ce-order", "mail", settings))
-    warning = admin("group update $ce-order mail --message-timeout 60 --start-from start").err
-    (command,) = re.findall("`(.+)`", warning)
-    assert "delivers links" not in admin(command, "$ce-order", "mail").err
     server.append("order-1", NewEvent("Placed"))
+    handlers = Handlers()
+
+    @handlers.on("Placed")
+    async def mail(_):
+        pass
+
+    with pytest.raises(InvalidArgument) as raised:
+        server.call(lambda conn: GroupListener(conn, "$ce-order", "mail", handlers).run())
+    (command,) = re.findall("`trio-extreme (.+)`", str(raised.value))
+    assert admin(command.replace("STREAM GROUP", "$ce-order mail")).code == 0
     assert admin("watch $ce-order --group mail --count 1").json()["type"] == "Placed"
     assert settings_of("$ce-order")["message_timeout"] == 60
 
@@ -99,7 +134,7 @@ def test_a_setting_of_another_client_is_shown_named_and_corrected(server, monkey
     server.call(lambda conn: conn.create_persistent("orders", "mail", unchecked(PersistentSettings(), **stored)))
     before = settings_of("orders")
     assert before.items() >= stored.items()
-    run("group update orders mail --keep --buffer-size 600").assert_fails(1, "--checkpoint-min-count", "not 0")
-    result = run("group update orders mail --keep --checkpoint-min-count 5")
+    run("group update orders mail --buffer-size 600").assert_fails(2, "--checkpoint-min-count", "not 0")
+    result = run("group update orders mail --checkpoint-min-count 5")
     assert (result.code, result.err) == (0, "group mail of stream orders was updated\n")
     assert settings_of("orders") == before | {"checkpoint_min_count": 5}
