@@ -18,6 +18,7 @@ class GroupEvents(Events[PersistentEvent]):
         self.connection = connection
         self.ids: Sequence[bytes] = columns[0]
         self.numbers: Sequence[int] = columns[1]
+        self.retry_counts: Sequence[int | None] = columns[4]
         self.unique_ids = set(self.ids)
 
     def _of(self, columns: Sequence[Sequence[Any]]) -> Self:
