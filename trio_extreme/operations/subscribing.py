@@ -30,11 +30,12 @@ class Confirmation(NamedTuple):
     """The last event before the server started to push: its position, and its number (None for `$all`).
 
     If the subscription has begun at its `after`, there is no such event to read up to: `last_commit` is then -1, and
-    `last_number` is `after`.
+    `last_number` is `after`. In `$all`, `start` is then the position after which it pushes.
     """
 
     last_commit: int
     last_number: int | None
+    start: Position | None = None
 
     @property
     def is_of_deleted(self) -> bool:
