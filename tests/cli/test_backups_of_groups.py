@@ -5,6 +5,7 @@ import pytest
 from tests.cli.exporting import first_delivered, once_the_end_is_fixed, use
 from tests.cli.moving import url_of
 from tests.cli.shell import numbered
+from tests.support.other_clients import create_as_other_clients
 from trio_extreme import NewEvent, PersistentSettings
 
 LISTS = "$persistentSubscriptionConfig"
@@ -23,7 +24,7 @@ def new(start_server):
 async def create_groups(conn, numbers):
     """Create each group at the end of `jobs`, before the event with its number."""
     for number in numbers:
-        await conn.create_persistent("jobs", str(number), PersistentSettings(max_retry_count=number))
+        await create_as_other_clients(conn, "jobs", str(number), PersistentSettings(max_retry_count=number))
         await conn.append("jobs", numbered(1))
 
 

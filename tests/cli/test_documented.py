@@ -50,7 +50,8 @@ def test_the_commands_of_the_page_work(admin, server, tmp_path, monkeypatch):
 
 
 def test_the_parked_events_of_a_group_are_listed_and_replayed(admin, server):
-    listing, replay = (words[1:] for words in commands_of("docs/guides/persistent-subscriptions.md"))
+    commands = commands_of("docs/guides/persistent-subscriptions.md")
+    listing, replay = (words[1:] for words in commands if "photos" in words)
 
     async def park(conn):
         await conn.append("photos", NewEvent("PhotoUploaded"))

@@ -134,7 +134,7 @@ def test_groups_are_listed_shown_and_replayed(admin, server):
     found = admin("group info jobs group").json()
     assert (found["stream"], found["group"], found["status"], found["last_known"]) == ("jobs", "group", "Live", 3)
     assert (found["settings"]["start_from"], found["connections"], found["waiting"]) == (0, [], 0)
-    assert admin("group info jobs other").json()["settings"]["start_from"] in (-1, "end")
+    assert admin("group info jobs other").json()["settings"]["start_from"] == 4
     # This version would ignore the number and replay all events.
     admin("group replay-parked jobs group --stop-at 1").assert_fails(1, "server")
     result = admin("group replay-parked jobs group")

@@ -2,7 +2,7 @@
 
 These places build a validated value from a server's answer or a backup, and each gets seeded values here:
 
-- `PersistentSettings`: `copying/groups.py`, `admin/answers.py`, `merge_settings` for `--keep`
+- `PersistentSettings`: `copying/groups.py`, `admin/answers.py`, `operations/group_settings.py` for updates
 - `Filter`: `read_stored_filter`, for copies and for `ensure_persistent`
 - `StreamMetadata` and `Acl`: `parse` and `replace`, for `update_metadata`, `meta`, copies and imports
 - names of users, their groups and projections: `admin/requests.py`, and the steps in `cli/moving/`
@@ -115,7 +115,7 @@ def test_groups_move_and_each_change_is_named(move, client, seed):
         for setting, value in new.items():
             assert (f" {setting}={value} instead of {old[setting]}" in said) == (value != old[setting]), (setting, said)
         corrections = [f"--{key.replace('_', '-')}={value}" for key, value in new.items() if value != old[key]]
-        kept = run("group update --keep --start-from end --url", url_of(move.old), *corrections, "--", stream, name)
+        kept = run("group update --start-from end --url", url_of(move.old), *corrections, "--", stream, name)
         assert kept.code == 0, kept.err
         assert settings_of(move.old, stream, name).items() >= new.items()
 

@@ -4,6 +4,7 @@ import pytest
 
 from tests.cli.shell import numbered, run_on_terminal
 from tests.copying.projecting import query
+from tests.support.other_clients import create_as_other_clients
 from trio_extreme import START, NewEvent, PersistentSettings
 
 pytestmark = pytest.mark.slow
@@ -22,7 +23,7 @@ def test_groups_that_lose_events_are_named_before_the_question(admin, server):
     async def prepare(conn):
         await conn.append("$persistentsubscription-jobs::saved-checkpoint", NewEvent("SubscriptionCheckpoint", b'"1"'))
         for name in ("late", "saved", ".."):
-            await conn.create_persistent("jobs", name)
+            await create_as_other_clients(conn, "jobs", name)
         await conn.create_persistent("jobs", "early", PersistentSettings(start_from=START))
         await conn.append("jobs", numbered(3))
 

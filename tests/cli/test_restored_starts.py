@@ -4,6 +4,7 @@ import pytest
 
 from tests.cli.moving import url_of, use
 from tests.cli.shell import numbered, run
+from tests.support.other_clients import create_as_other_clients
 from trio_extreme import ALL, PersistentSettings
 
 pytestmark = pytest.mark.slow
@@ -26,7 +27,7 @@ def backup(start_server, stream):
     async def fill(conn, _):
         await conn.append("orders", numbered(1))
         for name in "ghij":
-            await conn.create_persistent(stream, name)
+            await create_as_other_clients(conn, stream, name)
             await conn.append("orders", numbered(1))
 
     old = start_server(version="26.1")

@@ -52,13 +52,13 @@ class AtFollower:
 
 def test_group_commands_follow_the_redirect_of_a_follower(url):
     scene = AtFollower(reaches_leader=True)
-    assert simulate(scene, "group update jobs g --keep --message-timeout 7 --url", url, seconds=100).code == 0
+    assert simulate(scene, "group update jobs g --message-timeout 7 --url", url, seconds=100).code == 0
     assert (scene.settings.max_retry_count, scene.settings.message_timeout) == (3, 7)
 
 
 def test_keeping_settings_fails_with_the_remedy_if_the_leader_cannot_be_reached(url):
     scene = AtFollower(reaches_leader=False)
-    result = simulate(scene, "group update jobs g --keep --message-timeout 7 --url", url, seconds=100)
+    result = simulate(scene, "group update jobs g --message-timeout 7 --url", url, seconds=100)
     assert (result.code, "the master's address in --url" in result.err) == (1, True)
 
 

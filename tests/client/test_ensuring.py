@@ -19,6 +19,7 @@ from trio_extreme import (
     Credentials,
     Filter,
     NewEvent,
+    OperationTimedOut,
     PersistentSettings,
     ServerError,
     Settings,
@@ -225,11 +226,13 @@ async def test_a_password_that_is_meant_for_tls_needs_it_on_the_web_too(web_has_
                 assert await updates(node, conn, "s", "g", RETRYING)
 
 
-async def test_a_read_without_an_answer_leaves_time_for_the_update():
+async def test_a_read_without_an_answer_prevents_the_update():
     async with connected("23.10", "tcp", operation_timeout=4) as (node, conn):
         await conn.create_persistent("s", "g")
         node.faults.drop_reply(Command.READ_EVENT, count=100)
-        assert await updates(node, conn, "s", "g", PersistentSettings(max_retry_count=1))
+        with pytest.raises(OperationTimedOut):
+            await updates(node, conn, "s", "g", RETRYING)
+        assert node.store.last_number(CONFIGURATION) == 0
 
 
 @pytest.mark.parametrize("data", [b"{", b"[]", b'{"entries":[1]}'])

@@ -4,6 +4,7 @@ import pytest
 import trio
 
 from tests.support.answers import event_read
+from tests.support.grouping import STORED
 from tests.support.kinds import CREATE_GROUP, GroupResult, group_created
 from tests.support.lost import answer_all, lose, open_over
 from tests.support.peer import ANONYMOUS, Call, Peer, open_to
@@ -25,11 +26,16 @@ def changed(result, reason=""):
     return UPDATED, schema.UpdatePersistentSubscriptionCompleted(result=result, reason=reason)
 
 
-SETTINGS = PersistentSettings(max_retry_count=2)
+SETTINGS = PersistentSettings(start_from=0, max_retry_count=2)
+
+
+def show_other_settings(peer):
+    answer_all(peer, Command.READ_EVENT, (Command.READ_EVENT_COMPLETED, event_read(data=STORED)))
 
 
 async def test_requests_carry_settings_and_credentials():
     peer = Peer()
+    show_other_settings(peer)
     answer_all(peer, CREATE_GROUP, group_created(GroupResult.Success))
     answer_all(peer, UPDATE_GROUP, (UPDATED, b""))
     answer_all(peer, DELETE_GROUP, (DELETED, b""))
@@ -37,7 +43,7 @@ async def test_requests_carry_settings_and_credentials():
         await conn.create_persistent("s", "g", SETTINGS, credentials=OPS)
         await conn.update_persistent("s", "g", SETTINGS, credentials=OPS)
         await conn.delete_persistent("s", "g", credentials=OPS)
-        await conn.create_persistent("s", "g")
+        await conn.create_persistent("s", "g", PersistentSettings(start_from=0))
     create, update, delete, plain = [request for request in peer.log if request.command >= CREATE_GROUP][1:]
     messages = [create.message, update.message, delete.message, plain.message]
     assert [(message.event_stream_id, message.subscription_group_name) for message in messages] == [("s", "g")] * 4
@@ -46,11 +52,6 @@ async def test_requests_carry_settings_and_credentials():
 
 
 # --- ensure_persistent
-
-
-def show_other_settings(peer):
-    stored = b'{"entries":[{"stream":"s","group":"g","maxRetryCount":7}]}'
-    answer_all(peer, Command.READ_EVENT, (Command.READ_EVENT_COMPLETED, event_read(data=stored)))
 
 
 async def test_an_existing_group_is_updated_only_on_request():
@@ -62,8 +63,7 @@ async def test_an_existing_group_is_updated_only_on_request():
         assert await conn.ensure_persistent("s", "g", SETTINGS, credentials=OPS) is False
         assert peer.commands() == [CREATE_GROUP]
         assert await conn.ensure_persistent("s", "g", SETTINGS, update=True, credentials=OPS) is False
-    # The start changes, so the mark and the checkpoint are read after the settings.
-    assert peer.commands() == [CREATE_GROUP, CREATE_GROUP, *[Command.READ_EVENT] * 3, UPDATE_GROUP]
+    assert peer.commands() == [CREATE_GROUP, CREATE_GROUP, Command.READ_EVENT, UPDATE_GROUP]
     update = peer.log[-1]
     assert (update.message.max_retry_count, update.credentials) == (2, OPS)
 
@@ -72,7 +72,7 @@ async def test_a_group_deleted_before_the_update_is_created(nursery):
     peer = Peer()
     show_other_settings(peer)
     async with open_to(peer) as conn:
-        ensuring = Call(nursery, conn.ensure_persistent, "s", "g", update=True)
+        ensuring = Call(nursery, conn.ensure_persistent, "s", "g", SETTINGS, update=True)
         for command, answer in (
             (CREATE_GROUP, EXISTS),
             (UPDATE_GROUP, changed(Changed.DoesNotExist)),
@@ -86,11 +86,11 @@ async def test_a_group_deleted_before_the_update_is_created(nursery):
 @pytest.mark.parametrize(("answer", "error"), [(DENIED, AccessDenied), (INVALID, BadRequest)])
 async def test_a_refused_create_is_not_followed_by_an_update(answer, error):
     peer = Peer()
-    show_other_settings(peer)
+    answer_all(peer, Command.READ_EVENT, (Command.READ_EVENT_COMPLETED, event_read(data=b'{"entries":[]}')))
     answer_all(peer, CREATE_GROUP, answer)
     async with open_to(peer) as conn:
         with pytest.raises(error):
-            await conn.ensure_persistent("s", "g", update=True)
+            await conn.ensure_persistent("s", "g", SETTINGS, update=True)
     # After a denial, the settings are read to see whether there is anything to do.
     assert [command for command in peer.commands() if command != Command.READ_EVENT] == [CREATE_GROUP]
 
@@ -100,7 +100,7 @@ async def test_create_and_update_share_one_deadline(nursery):
     peer = Peer()
     show_other_settings(peer)
     async with open_to(peer, ANONYMOUS.replace(operation_timeout=10, attempt_timeout=20)) as conn:
-        ensuring = Call(nursery, conn.ensure_persistent, "s", "g", update=True)
+        ensuring = Call(nursery, conn.ensure_persistent, "s", "g", SETTINGS, update=True)
         request = await peer.receive(CREATE_GROUP)
         await trio.sleep(1.5)
         peer.send(EXISTS[0], request.correlation, EXISTS[1])
@@ -131,7 +131,7 @@ async def test_a_refused_retry_is_conclusive_only_for_invalid_settings(answer, e
     peer, second = Peer(), Peer()
     answer_all(second, CREATE_GROUP, answer)
     async with open_over(peer, second) as conn:
-        ensuring = Call(nursery, conn.ensure_persistent, "s", "g")
+        ensuring = Call(nursery, conn.ensure_persistent, "s", "g", SETTINGS)
         await peer.receive(CREATE_GROUP)
         await lose(peer)
         assert type(await ensuring.error()) is error

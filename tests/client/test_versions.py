@@ -365,9 +365,10 @@ async def test_groups_are_created_updated_and_deleted(conn, is_since):
         with denied_unless(may):
             await conn.ensure_persistent("people", f"of {credentials.login}", credentials=credentials)
     await conn.delete_persistent("people", "group")
-    for verb in (conn.delete_persistent("people", "group"), conn.update_persistent("people", "group", GROUP)):
-        with pytest.raises(GroupNotFound, match=r"Group 'group' does not exist\."):
-            await verb
+    with pytest.raises(GroupNotFound, match=r"Group 'group' does not exist\."):
+        await conn.delete_persistent("people", "group")
+    with pytest.raises(GroupNotFound):
+        await conn.update_persistent("people", "group", GROUP)
 
 
 @pytest.mark.service_user

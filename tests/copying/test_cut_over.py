@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from tests.copying.helpers import EAGER, consume, events, read, scavenge
+from tests.support.other_clients import create_as_other_clients
 from trio_extreme import (
     ALL,
     ANY,
@@ -210,7 +211,7 @@ async def test_a_group_waits_for_its_projection(servers):
     await consume(servers.old, "$ce-order", "g", count=2)
     async with open_admin(node.settings, connect=node.connect) as admin:
         await admin.disable_projection("$by_category")
-        assert await servers.cut_over() == [("$ce-order", "g", settings)]
+        assert await servers.cut_over() == [("$ce-order", "g", settings.replace(start_from=0))]
         assert servers.said("group 'g' of '$ce-order' and its parked events are not placed")
         await admin.enable_projection("$by_category")
     assert await servers.cut_over() == []
@@ -301,7 +302,7 @@ async def test_a_group_on_the_log_continues_there_and_back(grpc_source):
 
 @pytest.mark.parametrize("version", ["4.1.1"])
 async def test_a_group_on_the_log_is_named_if_the_target_speaks_tcp(grpc_source):
-    await grpc_source.old.create_persistent(ALL, "g", EAGER)
+    await create_as_other_clients(grpc_source.old, ALL, "g", EAGER)
     assert await grpc_source.cut_over() == [(ALL, "g", EAGER)]
     assert grpc_source.said("group 'g' of '$all' and its parked events are not placed")
 

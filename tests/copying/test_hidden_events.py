@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from tests.copying.helpers import EAGER, consume, events, read, scavenge, types
+from tests.support.other_clients import create_as_other_clients
 from trio_extreme import ANY, START, CopyStopped, NewEvent, open_copier
 
 pytestmark = pytest.mark.slow
@@ -65,7 +66,7 @@ async def test_a_group_that_was_created_again_at_the_end_starts_there(servers):
     await servers.old.append("s", events(*"ab"))
     await servers.cut_over()
     await servers.old.delete_persistent("s", "g")
-    await servers.old.create_persistent("s", "g", EAGER)
+    await create_as_other_clients(servers.old, "s", "g", EAGER)
     await servers.old.append("s", events("c"))
     await servers.cut_over()
     assert await servers.differences() == []
@@ -75,7 +76,7 @@ async def test_a_group_that_was_created_again_at_the_end_starts_there(servers):
 @pytest.mark.parametrize("keeps_older_list", [False, True])
 async def test_a_group_keeps_its_start_when_the_record_of_its_creation_is_scavenged(servers, keeps_older_list):
     await servers.old.create_persistent("other", "first")
-    await servers.old.create_persistent("s", "g", EAGER)
+    await create_as_other_clients(servers.old, "s", "g", EAGER)
     await servers.old.append("s", events(*"ab"))
     await servers.cut_over()
     for name in "xyz":

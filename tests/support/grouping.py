@@ -1,5 +1,6 @@
 """Groups in tests: a peer that is a group's server, and a consumer that is connected to it."""
 
+import json
 from contextlib import asynccontextmanager
 
 from trio.testing import wait_all_tasks_blocked
@@ -15,6 +16,11 @@ CONNECT = Command.CONNECT_TO_PERSISTENT_SUBSCRIPTION
 CONFIRMATION = Command.PERSISTENT_SUBSCRIPTION_CONFIRMATION
 APPEARED = Command.PERSISTENT_SUBSCRIPTION_STREAM_EVENT_APPEARED
 ACK, NAK = Command.PERSISTENT_SUBSCRIPTION_ACK_EVENTS, Command.PERSISTENT_SUBSCRIPTION_NAK_EVENTS
+
+_SIZES = ("messageTimeout", "liveBufferSize", "readBatchSize", "minCheckPointCount", "maxCheckPointCount")
+_ENTRY = {"stream": "s", "group": "g", "historyBufferSize": 9, "namedConsumerStrategy": "Pinned"}
+STORED = json.dumps({"entries": [_ENTRY | dict.fromkeys(_SIZES, 1)]}).encode()
+"""The server's list of groups, with valid settings for the group "g" of stream "s"."""
 
 
 def id_of(number):

@@ -205,12 +205,16 @@ def _writes():
         yield Kind(f"commit at {expected}", verb, Command.TRANSACTION_COMMIT, COMMITTED[1], rule, event_ids=_IDS)
 
 
+_NEEDS_NO_READ = PersistentSettings(start_from=0)
+"""For a group that starts at the end, a request of another kind comes first."""
+
+
 def _other_changes():
     for result, update in ((GroupResult.Success, True), (GroupResult.AlreadyExists, False)):
-        verb = methodcaller("ensure_persistent", "s", "g", update=update)
+        verb = methodcaller("ensure_persistent", "s", "g", _NEEDS_NO_READ, update=update)
         yield Kind(f"ensure a group: {result.name}", verb, CREATE_GROUP, group_created(result)[1], Resend.AS_ONCE)
     never = partial(Kind, message=b"", resend=Resend.NEVER)
-    yield never("create a group", methodcaller("create_persistent", "s", "g"), CREATE_GROUP)
+    yield never("create a group", methodcaller("create_persistent", "s", "g", _NEEDS_NO_READ), CREATE_GROUP)
     yield never("update a group", _update_without_reading, UPDATE_GROUP)
     yield never("delete a group", methodcaller("delete_persistent", "s", "g"), DELETE_GROUP)
     started = schema.ScavengeDatabaseResponse(scavengeId="7")

@@ -4,7 +4,7 @@ from contextlib import asynccontextmanager
 
 from trio_extreme import NewEvent, PersistentSettings, open_connection
 from trio_extreme.embedded import open_node
-from trio_extreme.operations.persistent import CreateGroup
+from trio_extreme.operations.persistent import CreateGroup, UpdateGroup
 
 ODD_MEMBERS = [
     b'"mean":NaN',
@@ -33,6 +33,11 @@ async def create_as_other_clients(conn, stream, group, settings=None, *, filter=
     """Create a group without looking for the end: END is stored as -1. By default, it does not resolve links."""
     settings = settings or PersistentSettings(resolve_link_tos=False)
     await conn._engine.requests.call(conn._configure(CreateGroup, stream, group, settings, filter))
+
+
+async def update_as_other_clients(conn, stream, group, settings):
+    """Replace all settings of a group, without reading anything first."""
+    await conn._engine.requests.call(conn._configure(UpdateGroup, stream, group, settings))
 
 
 def unchecked(value, **members):

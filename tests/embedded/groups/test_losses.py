@@ -8,6 +8,7 @@ import trio
 
 from tests.support.draining import drain, drain_numbers
 from tests.support.helpers import new_events
+from tests.support.other_clients import create_as_other_clients, update_as_other_clients
 from trio_extreme import (
     ALL,
     START,
@@ -51,7 +52,7 @@ class Server:
         # Time for a checkpoint.
         await trio.sleep(3)
         if self._how == "update":
-            await self.conn.update_persistent(stream, "g", settings)
+            await update_as_other_clients(self.conn, stream, "g", settings)
         else:
             self.node.faults.restart(down=0.5)
             await trio.sleep(2)
@@ -192,7 +193,7 @@ async def test_a_group_that_starts_at_the_head_gets_the_last_old_event(autojump_
 
 
 async def test_a_group_without_a_checkpoint_starts_at_the_end_again(server):
-    await server.conn.create_persistent("jobs", "g")
+    await create_as_other_clients(server.conn, "jobs", "g")
     await server.conn.append("jobs", new_events(5))
     await server.reload("jobs", PersistentSettings())
     assert await drain(server.conn, "jobs") == []
