@@ -51,7 +51,6 @@ WORKS = (
         (
             Way("batches(), ack(batch)", library.acked_batches),
             Way("async for, ack(event)", library.acked_events),
-            Way("async for, auto_ack", library.auto_acked_events),
             Way("(floor)", floor.acked),
         ),
     ),

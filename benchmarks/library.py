@@ -33,7 +33,7 @@ _DATA = bytes(EVENT_SIZE)
 
 def _holding(port: int, events: int) -> Settings:
     """Settings for a flood of live events: on a busy machine, more than the default buffer can wait."""
-    return settings(port).replace(live_buffer_events=events, live_buffer_bytes=2**30)
+    return settings(port).replace(buffer_events=events, buffer_bytes=2**30)
 
 
 async def _take(subscription: Subscription[Any], events: int) -> None:
@@ -153,15 +153,6 @@ async def acked_events(port: int, events: int) -> float:
             took = time.perf_counter() - began
     check_all(events, numbers, size)
     return took
-
-
-async def auto_acked_events(port: int, events: int) -> float:
-    """Events of a group, each acked by asking for the next."""
-    async with open_connection(settings(port)) as conn:
-        began = time.perf_counter()
-        async with conn.subscribe_persistent(STREAM, GROUP, in_flight=IN_FLIGHT, auto_ack=True) as subscription:
-            await _take(subscription, events)
-        return time.perf_counter() - began
 
 
 async def pages(port: int, events: int) -> float:

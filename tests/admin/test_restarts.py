@@ -85,12 +85,12 @@ async def test_consumers_rejoin_and_only_a_group_that_starts_at_the_end_loses_ev
     async with opened(protocol) as (_, conn, admin):
         await conn.create_persistent("jobs", "late")
         await conn.append("jobs", NewEvent("Waiting"))
-        async with conn.subscribe_persistent("jobs", "work", auto_ack=True) as events:
+        async with conn.subscribe_persistent("jobs", "work") as events:
             assert (await anext(events)).type == "Waiting"
             await admin.restart_groups()
             await conn.append("jobs", NewEvent("New"))
             assert [(await anext(events)).type for _ in range(2)] == ["Waiting", "New"]
-        async with conn.subscribe_persistent("jobs", "late", auto_ack=True) as events:
+        async with conn.subscribe_persistent("jobs", "late") as events:
             assert (await anext(events)).type == "New"
 
 

@@ -427,9 +427,10 @@ async def test_every_strategy_hands_out_everything(conn, strategy):
     seen = [set(), set()]
 
     async def work(mine):
-        async with consume(conn, 3, auto_ack=True) as events:
+        async with consume(conn, 3) as events:
             async for event in events:
                 mine.add(event.number)
+                await events.ack(event)
 
     with trio.move_on_after(10):
         async with trio.open_nursery() as nursery:

@@ -58,8 +58,9 @@ async def acked_events(conn, count, counting):
     await conn.append("people", new_events(count))
     await conn.create_persistent("people", "g", te.PersistentSettings(start_from=0))
     with counting():
-        async with conn.subscribe_persistent("people", "g", in_flight=10, auto_ack=True) as events:
-            await take(events, count)
+        async with conn.subscribe_persistent("people", "g", in_flight=10) as events:
+            for _ in range(count):
+                await events.ack(await anext(events))
 
 
 async def append_in_turn(conn, count, counting):

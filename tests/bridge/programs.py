@@ -307,9 +307,10 @@ def ctrl_c(url, seed, count):
         for event in events:
             time.sleep(0.0003)  # Time for Ctrl-C to come in the middle of an event.
             finished.add(event.number)
+            events.ack(event)
 
     def consume_in_block():
-        with conn.subscribe_persistent("people", "group", auto_ack=True) as events:
+        with conn.subscribe_persistent("people", "group") as events:
             consume(events)
 
     def handle(event, db):
@@ -329,7 +330,8 @@ def ctrl_c(url, seed, count):
             assert not conn.statistics().subscriptions
 
         keyboard.longest = 0.003
-        with conn.subscribe_persistent("people", "group", auto_ack=True) as events:
+        # Each interrupted event stays unacked, and counts as in flight.
+        with conn.subscribe_persistent("people", "group", in_flight=len(numbers)) as events:
             while len(finished) < len(numbers) / 3:
                 keyboard.interrupt(lambda: consume(events))
         while len(finished) < len(numbers) * 2 / 3:

@@ -120,9 +120,11 @@ def is_main_thread_waiting():
 
 async def subscribe_persistent(trial, conn):
     face = trial.face
-    async with face.block(conn.subscribe_persistent(trial.stream, "group", auto_ack=True)) as events:
+    async with face.block(conn.subscribe_persistent(trial.stream, "group")) as events:
         for _ in NUMBERS:
-            await trial.work(conn, await face.next(events))
+            event = await face.next(events)
+            await trial.work(conn, event)
+            await face.do(events.ack(event))
 
 
 async def listener(trial, conn):

@@ -1,29 +1,26 @@
 """What the consumer of a group acks, retries and parks. Each test begins with the events 0 to 4 in one batch."""
 
 import asyncio
-import signal
-from contextlib import aclosing, suppress
+from contextlib import suppress
 
 import pytest
 import trio
 
-from tests.bridge.consuming import ALL_FIVE, consume, ctrl_c, interrupt, settings
+from tests.bridge.consuming import ALL_FIVE, consume, settings
 from tests.bridge.using import (
     AIO,
     BLOCKING,
     PATIENCE,
     cancel,
     in_face,
-    in_thread,
     opened,
     rest_of_group,
-    until,
     wait_until,
     write,
 )
 from trio_extreme import InvalidArgument, NakAction, aio, blocking
 
-__all__ = ["ctrl_c", "settings"]
+__all__ = ["settings"]
 
 pytestmark = pytest.mark.slow
 
@@ -44,33 +41,21 @@ async def test_only_what_the_user_acks_is_acked(face, settings):
 
 @pytest.mark.parametrize(
     ("on_error", "expected"),
-    [(None, ([1, 2, 3, 4], [])), (NakAction.PARK, ([2, 3, 4], [1])), (NakAction.SKIP, ([2, 3, 4], []))],
+    [(None, ([1, 2, 3, 4], [])), (NakAction.PARK, ([2, 3, 4], [1])), (NakAction.STOP, ([1, 2, 3, 4], []))],
 )
 @in_face
 async def test_on_error_spares_the_rest_of_a_batch(face, settings, on_error, expected):
     async with opened(face, settings) as conn:
         with suppress(KeyError):
-            async with face.block(consume(conn, auto_ack=True, on_error=on_error)) as events:
-                await face.next(events)
+            async with face.block(consume(conn, on_error=on_error)) as events:
+                await face.do(events.ack(await face.next(events)))
                 await face.next(events)
                 raise KeyError
     assert rest_of_group(settings) == expected
 
 
-@pytest.mark.parametrize("on_error", [NakAction.PARK, NakAction.SKIP])
 @in_face
-async def test_on_error_spares_events_that_may_be_innocent(face, settings, on_error):
-    async with opened(face, settings) as conn:
-        with suppress(KeyError):
-            async with face.block(consume(conn, on_error=on_error)) as events:
-                await face.next(events)
-                await face.next(events)
-                raise KeyError
-    assert rest_of_group(settings) == (ALL_FIVE, [])
-
-
-@in_face
-async def test_on_error_takes_only_the_event_of_the_worker_that_failed(face, settings):
+async def test_on_error_applies_to_the_events_of_all_workers(face, settings):
     async def work(events):
         _ = await anext(events) if face is AIO else next(events)
         raise KeyError
@@ -80,34 +65,25 @@ async def test_on_error_takes_only_the_event_of_the_worker_that_failed(face, set
             async with face.block(consume(conn, on_error=NakAction.PARK)) as events:
                 await face.next(events)
                 await face.join(face.start(work(events)))
-    assert rest_of_group(settings) == ([0, 2, 3, 4], [1])
+    assert rest_of_group(settings) == ([2, 3, 4], [0, 1])
 
 
 @in_face
-async def test_auto_ack_refuses_a_second_worker(face, settings):
-    async with opened(face, settings) as conn, face.block(consume(conn, auto_ack=True)) as events:
-        await face.next(events)
-        with pytest.raises(trio.BusyResourceError):
-            await face.join(face.start(face.next(events)))
+async def test_a_nak_with_stop_ends_the_loop_at_once_and_keeps_the_event(face, settings):
+    async with opened(face, settings) as conn, face.block(consume(conn)) as events:
+        await face.do(events.ack(await face.next(events)))
+        await face.do(events.nak(await face.next(events), action=NakAction.STOP))
+        assert [event async for event in face.each(events)] == []
     assert rest_of_group(settings) == ([1, 2, 3, 4], [])
-
-
-@in_face
-async def test_auto_ack_acks_a_list_even_if_the_user_empties_it(face, settings):
-    async with opened(face, settings) as conn, face.block(consume(conn, auto_ack=True)) as events:
-        batch = await face.next(events.batches())
-        count = len(batch)
-        batch.clear()
-    assert rest_of_group(settings) == (ALL_FIVE[count:], [])
 
 
 @in_face
 async def test_cancel_hands_out_nothing_more_of_a_batch(face, settings):
     async with opened(face, settings) as conn:
-        for subscription in (conn.subscribe("people"), consume(conn, auto_ack=True)):
+        for subscription in (conn.subscribe("people"), consume(conn)):
             async with face.block(subscription) as events:
                 assert [events.cancel() or event.number async for event in face.each(events)] == [0]
-    assert rest_of_group(settings) == ([1, 2, 3, 4], [])
+    assert rest_of_group(settings) == (ALL_FIVE, [])
 
 
 @pytest.mark.parametrize("version", ["4.1.1", "26.1"])
@@ -177,137 +153,16 @@ async def test_aio_passes_on_the_event_that_has_woken_a_cancelled_task(settings)
 
 
 @in_face
-async def test_aio_acks_after_break_and_after_a_timeout_in_the_body(settings):
-    async with aio.open_connection(settings) as conn, consume(conn, auto_ack=True) as events:
-        async for event in events:
-            if event.number == 2:
-                break
-            with suppress(TimeoutError):
-                async with asyncio.timeout(None) as timeout:
-                    await interrupt(timeout)
-    assert rest_of_group(settings) == ([3, 4], [])
-
-
-@pytest.mark.parametrize(("goes_on", "rest"), [(False, ALL_FIVE), (True, [0, 2, 3, 4])])
-@in_face
-async def test_aio_retries_after_a_timeout_around_the_loop(settings, goes_on, rest):
-    async with aio.open_connection(settings) as conn, consume(conn, auto_ack=True) as events:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(None) as timeout:
-                async for _ in events:
-                    await interrupt(timeout)
-        if goes_on:
-            async for _ in events:
-                break
-    assert rest_of_group(settings) == (rest, [])
-
-
-@in_face
-async def test_aio_does_not_trust_the_loop_of_a_generator(settings):
-    async def numbers(events):  # noqa: ASYNC900 - it holds nothing
-        async for event in events:
-            yield event.number
-
-    async with (
-        aio.open_connection(settings) as conn,
-        consume(conn, auto_ack=True) as events,
-        aclosing(numbers(events)) as items,
-    ):
-        with suppress(TimeoutError):
-            async with asyncio.timeout(None) as timeout:
-                async for _ in items:
-                    await interrupt(timeout)
-        assert [await anext(items), await anext(items)] == [1, 2]
-    assert rest_of_group(settings) == ([0, 3, 4], [])
-
-
-@in_face
-async def test_aio_acks_what_was_taken_with_wait_for(settings):
-    async with aio.open_connection(settings) as conn, consume(conn, auto_ack=True) as events:
-        assert [(await asyncio.wait_for(anext(events), PATIENCE)).number for _ in range(5)] == ALL_FIVE
+async def test_aio_can_ack_what_was_taken_with_wait_for(settings):
+    async with aio.open_connection(settings) as conn, consume(conn) as events:
+        for _ in ALL_FIVE:
+            await events.ack(await asyncio.wait_for(anext(events), PATIENCE))
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(anext(events), 0.01)
     assert rest_of_group(settings) == ([], [])
 
 
-@in_face
-async def test_aio_retries_the_event_of_a_task_that_was_cancelled_or_failed(settings):
-    taken = []
-
-    async def work(seconds):
-        taken.append(await anext(events))
-        await asyncio.sleep(seconds)
-
-    async with aio.open_connection(settings) as conn, consume(conn, auto_ack=True) as events:
-        await asyncio.create_task(work(0))
-        with pytest.raises(TypeError):
-            await asyncio.create_task(work("never"))
-        task = asyncio.create_task(work(PATIENCE))
-        await until(AIO, lambda: len(taken) == 3)
-        await cancel(task)
-    assert rest_of_group(settings) == ([1, 2, 3, 4], [])
-
-
-@in_face
-async def test_aio_skips_nothing_for_the_error_of_another_task(settings):
-    async def fail():
-        raise KeyError
-
-    async with aio.open_connection(settings) as conn:
-        with pytest.raises(ExceptionGroup):  # noqa: PT012 - the block is the test
-            async with consume(conn, auto_ack=True, on_error=NakAction.SKIP) as events, asyncio.TaskGroup() as tasks:
-                async for _ in events:
-                    tasks.create_task(fail())
-                    await asyncio.sleep(PATIENCE)
-    assert rest_of_group(settings) == (ALL_FIVE, [])
-
-
 # --- blocking code
-
-
-def test_blocking_acks_after_break_and_after_ctrl_c_in_the_body(settings, ctrl_c):
-    with blocking.open_connection(settings) as conn, consume(conn, auto_ack=True) as events:
-        for event in events:
-            if event.number == 2:
-                break
-            with suppress(KeyboardInterrupt):
-                ctrl_c()
-    assert rest_of_group(settings) == ([3, 4], [])
-
-
-@pytest.mark.parametrize(("goes_on", "rest"), [(False, ALL_FIVE), (True, [0, 2, 3, 4])])
-@pytest.mark.parametrize("by_scope", [False, True])
-def test_blocking_retries_after_an_interruption_around_the_loop(settings, ctrl_c, by_scope, goes_on, rest):
-    with blocking.open_connection(settings) as conn, consume(conn, auto_ack=True) as events:
-        with suppress(KeyboardInterrupt), blocking.CancelScope() as scope:
-            for _ in events:
-                scope.cancel() if by_scope else ctrl_c()
-                conn.ping()
-        if goes_on:
-            for _ in events:
-                break
-    assert rest_of_group(settings) == (rest, [])
-
-
-def test_blocking_does_not_trust_the_loop_of_a_generator(settings, ctrl_c):
-    with blocking.open_connection(settings) as conn, consume(conn, auto_ack=True) as events:
-        items = (event.number for event in events)
-        with suppress(KeyboardInterrupt):
-            for _ in items:
-                ctrl_c()
-        assert [next(items), next(items)] == [1, 2]
-    assert rest_of_group(settings) == ([0, 3, 4], [])
-
-
-def test_blocking_acks_the_event_that_was_finished_in_a_cancelled_scope(settings):
-    with (
-        blocking.open_connection(settings) as conn,
-        blocking.CancelScope() as scope,
-        consume(conn, auto_ack=True) as events,
-    ):
-        for _ in events:
-            scope.cancel()
-    assert rest_of_group(settings) == ([1, 2, 3, 4], [])
 
 
 def test_a_thread_that_is_cancelled_can_still_ack(settings):
@@ -317,25 +172,3 @@ def test_a_thread_that_is_cancelled_can_still_ack(settings):
             scope.cancel()
             events.ack(event)
     assert rest_of_group(settings) == ([1, 2, 3, 4], [])
-
-
-def test_blocking_acks_if_the_programs_own_handler_lets_the_work_continue(settings, ctrl_c):
-    with blocking.open_connection(settings) as conn:
-        events = consume(conn, auto_ack=True)
-        signal.signal(signal.SIGINT, lambda *_: events.cancel())
-        with events:
-            for _ in events:
-                ctrl_c()
-                break
-        signal.signal(signal.SIGINT, signal.default_int_handler)
-    assert rest_of_group(settings) == ([1, 2, 3, 4], [])
-
-
-def test_blocking_auto_ack_works_outside_the_main_thread(settings):
-    def work(conn):
-        with consume(conn, auto_ack=True) as events:
-            return [next(events).number for _ in range(3)]
-
-    with blocking.open_connection(settings) as conn:
-        assert in_thread(work, conn).result(PATIENCE) == [0, 1, 2]
-    assert rest_of_group(settings) == ([3, 4], [])

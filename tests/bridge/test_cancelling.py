@@ -40,9 +40,9 @@ class Chaos(Random):
     async def pause(self):
         await asyncio.sleep(self.choice([0, 0, self.random() * 0.001]))
 
-    async def run(self, function, *args, same_task=False):
+    async def run(self, function, *args):
         """Cancel a call at some moment. Return whether it was done before."""
-        ways = [self._timeout, self._scope, *([] if same_task else [self._task, self._again, self._wait_for])]
+        ways = [self._timeout, self._scope, self._task, self._again, self._wait_for]
         returned = []
 
         async def work():
@@ -136,7 +136,7 @@ async def test_calls_and_blocks(settings, chaos):
             conn.ping,
             lambda: enter(conn.subscribe("people")),
             lambda: enter(conn.subscribe_live("people")),
-            lambda: enter(conn.subscribe_persistent("people", "group", auto_ack=True, on_error=NakAction.SKIP)),
+            lambda: enter(conn.subscribe_persistent("people", "group", on_error=NakAction.PARK)),
             *([] if settings.grpc else [transact]),
         ]
         for _ in range(80):
@@ -178,22 +178,20 @@ async def test_no_event_is_lost_or_repeated(settings, chaos, kind):
     assert seen == NUMBERS
 
 
-@pytest.mark.parametrize("auto_ack", [False, True])
 @pytest.mark.parametrize("inside", [False, True], ids=["around_the_block", "inside_the_block"])
 @in_face
-async def test_a_group_acks_only_finished_events(settings, chaos, auto_ack, inside):
+async def test_a_group_acks_only_finished_events(settings, chaos, inside):
     write(settings, COUNT, **NO_RETRY_BY_TIME)
     finished = set()
 
     def subscribe():
-        return conn.subscribe_persistent("people", "group", auto_ack=auto_ack, on_error=NakAction.SKIP, in_flight=COUNT)
+        return conn.subscribe_persistent("people", "group", on_error=NakAction.PARK, in_flight=COUNT)
 
     async def consume(events):
         async for event in events:
             await chaos.pause()
             finished.add(event.number)
-            if not auto_ack:
-                await events.ack(event)
+            await events.ack(event)
             if chaos.random() < 0.1:
                 break
 
@@ -207,7 +205,7 @@ async def test_a_group_acks_only_finished_events(settings, chaos, auto_ack, insi
             if inside:
                 async with subscribe() as events:
                     for _ in range(8):
-                        await chaos.run(consume, events, same_task=auto_ack)
+                        await chaos.run(consume, events)
             else:
                 await chaos.run(consume_in_block)
             await nothing_left(conn)
@@ -309,11 +307,12 @@ def test_the_end_of_the_loop_with_tasks_that_still_run(settings, chaos):
     async def consume():
         async with (
             aio.open_connection(settings) as conn,
-            conn.subscribe_persistent("people", "group", auto_ack=True) as events,
+            conn.subscribe_persistent("people", "group") as events,
         ):
             async for event in events:
                 await asyncio.sleep(0.002)
                 finished.add(event.number)
+                await events.ack(event)
 
     async def main(seconds):
         asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))

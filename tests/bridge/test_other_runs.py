@@ -93,7 +93,7 @@ async def test_each_kind_of_call_is_refused(version, run):
         seen = Seen()
         async with (
             conn.subscribe("people") as events,
-            conn.subscribe_persistent("people", "group", auto_ack=False) as group,
+            conn.subscribe_persistent("people", "group") as group,
             running(listener := listen(conn, seen)),
         ):
             await anext(events)

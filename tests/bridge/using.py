@@ -34,8 +34,10 @@ admin.users()
 asyncio.run(other.ping())
 
 def follow():
-    with blocking.open_connection(url) as own, own.subscribe_persistent("people", "group", auto_ack=True) as events:
-        yield from events
+    with blocking.open_connection(url) as own, own.subscribe_persistent("people", "group") as events:
+        for event in events:
+            yield event
+            events.ack(event)
 
 generator = follow()
 next(generator), next(generator)

@@ -90,7 +90,7 @@ def test_a_stopped_group_listener_is_reported_only_with_the_flag(url, flags, out
 def test_events_to_be_retried_count_but_a_missing_checkpoint_does_not(url, acked, outcome):
     async def story(conn, task_status):
         await fill(conn)
-        async with conn.subscribe_persistent("mails", "sender", in_flight=5, auto_ack=False) as events:
+        async with conn.subscribe_persistent("mails", "sender", in_flight=5) as events:
             for event in [await anext(events) for _ in range(5)][:acked]:
                 await events.ack(event)
             await trio.sleep(1)

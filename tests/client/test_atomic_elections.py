@@ -67,9 +67,10 @@ class Day:
                 self.indexed.append(event.id)
 
     async def consume(self, conn):
-        async with conn.subscribe_persistent(ALL, "audit", auto_ack=True) as events:
+        async with conn.subscribe_persistent(ALL, "audit") as events:
             async for event in events:
                 self.grouped.add(event.id)
+                await events.ack(event)
 
     async def break_things(self):
         for _ in range(2):

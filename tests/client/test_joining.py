@@ -57,7 +57,7 @@ async def give_up_joining(conn, after=0.5):
 async def test_after_late_answers_the_group_has_one_consumer_which_gets_all_events(protocol, seconds, count):
     async with open_group() as node, connect(node, protocol) as conn:
         node.faults.answer_late(seconds, JOIN, count=count)
-        async with conn.subscribe_persistent("s", "g", auto_ack=True) as events:
+        async with conn.subscribe_persistent("s", "g") as events:
             await trio.sleep(seconds + 1)
             assert await consumers(node) == 1
             await conn.append("s", new_events(6))
@@ -136,13 +136,17 @@ async def test_the_join_that_replaces_a_full_call_may_be_late_or_dropped(is_drop
     monkeypatch.setattr(consuming, "MAX_BODY", 100)
     async with open_group() as node, connect(node) as conn:
         await conn.append("s", new_events(3))
-        async with conn.subscribe_persistent("s", "g", in_flight=1, auto_ack=True) as events:
+        async with conn.subscribe_persistent("s", "g", in_flight=1) as events:
             if is_dropped:
                 node.faults.drop_reply(JOIN)
             else:
                 node.faults.answer_late(2, JOIN)
             with trio.fail_after(5):
-                assert {(await anext(events)).number for _ in range(3)} == {0, 1, 2}
+                numbers = set()
+                for _ in range(3):
+                    numbers.add((event := await anext(events)).number)
+                    await events.ack(event)
+                assert numbers == {0, 1, 2}
             await trio.sleep(2)
             assert await consumers(node) == 1
         assert node.faults.history[-1].details.startswith("hit")

@@ -104,7 +104,7 @@ async def test_an_open_subscription_waits_when_it_reads_on(open_scene, meanwhile
 
 @each_delay
 async def test_a_consumer_waits_each_time_that_it_joins_again(open_scene, meanwhile):
-    async with open_scene() as scene, scene.conn.subscribe_persistent("s", "g", auto_ack=True) as events:
+    async with open_scene() as scene, scene.conn.subscribe_persistent("s", "g") as events:
         for old, new in (("first", "second"), ("second", "third")):
             scene.vault.password = meanwhile and old
             await scene.admin.reset_password("shop", new)
@@ -114,8 +114,10 @@ async def test_a_consumer_waits_each_time_that_it_joins_again(open_scene, meanwh
             scene.vault.password = new
             last = (await scene.writer.append("s", new_events(1))).last
             with trio.fail_after(10):
-                while (await anext(events)).number != last:
-                    pass
+                async for event in events:
+                    await events.ack(event)
+                    if event.number == last:
+                        break
             await trio.sleep(30)
 
 

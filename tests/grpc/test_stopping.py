@@ -164,12 +164,13 @@ async def test_listeners_and_consumers_outlast_stops(way, denying, down):
     async def take(events):
         async for event in events:
             await consumed(event)
+            await events.ack(event)
 
     async with (
         open_26_2(way, denying=denying) as (node, conn, _),
         running(listen(conn, of_stream, "s")),
         running(listen(conn, of_log, te.ALL, filter=ONLY_S)),
-        conn.subscribe_persistent("s", "g", auto_ack=True) as events,
+        conn.subscribe_persistent("s", "g") as events,
         trio.open_nursery() as nursery,
     ):
         nursery.start_soon(take, events)

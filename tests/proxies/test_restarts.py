@@ -121,6 +121,8 @@ class Load:
             task_status.started()
             async for event in events:
                 self.received[name].append(event.id)
+                if name == "group":
+                    await events.ack(event)
 
     def progress(self):
         streams = [len(self.written[stream]) for stream in ("any", "numbered", "bulk")]
@@ -146,7 +148,7 @@ class Load:
             await readers.start(self.follow, "stream", conn.subscribe("numbered"))
             await readers.start(self.follow, "log", conn.subscribe_all(filter=te.Filter.by_stream("bulk")))
             await readers.start(self.follow, "live", conn.subscribe_live("any"))
-            await readers.start(self.follow, "group", conn.subscribe_persistent("jobs", "workers", auto_ack=True))
+            await readers.start(self.follow, "group", conn.subscribe_persistent("jobs", "workers"))
             async with trio.open_nursery() as writers:
                 writers.start_soon(lambda: self.append("any", is_numbered=False))
                 writers.start_soon(lambda: self.append("numbered", is_numbered=True))

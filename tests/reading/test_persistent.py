@@ -200,13 +200,13 @@ async def test_a_loop_that_never_waits_lets_others_run(monkeypatch):
 
 async def test_the_tombstone_ends_it_and_is_not_acked():
     """Without an ack every consumer of the group receives it. Earlier events are delivered first."""
-    async with opened(auto_ack=True) as group:
+    async with opened() as group:
         tombstone = delivery(2**63 - 1, id=id_of(9))
         tombstone.event.event.event_type = TOMBSTONE_TYPE
         group.peer.send_bytes(frames(group.correlation, 5, 6))
         group.send(APPEARED, tombstone)
         await group.push(7)
-        assert await group.numbers(2) == [5, 6]
+        await group.events.ack(*await group.take(2))
         # Events after the tombstone, such as redeliveries, are dropped.
         await group.push(8)
         assert isinstance(await group.error(), StreamDeleted)

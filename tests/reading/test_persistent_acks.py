@@ -1,4 +1,4 @@
-"""Persistent subscriptions: acks and naks, automatic ones, and sending them when the block is left."""
+"""Persistent subscriptions: acks and naks, those after an exception, and sending them when the block is left."""
 
 from contextlib import suppress
 
@@ -15,7 +15,6 @@ from trio_extreme import (
     InvalidArgument,
     NakAction,
     NewEvent,
-    StreamMissing,
     SubscriptionDropped,
     open_connection,
 )
@@ -247,40 +246,7 @@ async def test_too_many_unsent_acks_block_until_they_are_sent_or_dropped(how, nu
         group.peer.release()
 
 
-# --- auto_ack
-
-
-async def test_auto_ack_acks_when_the_next_event_is_requested():
-    async with opened(auto_ack=True, then=(1, 2, 3)) as group:
-        assert await group.numbers(1) == [1]
-        assert await group.peer.acked() == []
-        assert await group.numbers(1) == [2]
-        assert await group.peer.acked() == [1]
-        # The last event is acked even though no next one has arrived.
-        assert await group.numbers(1) == [3]
-        with trio.move_on_after(1):
-            await anext(group.events)
-        assert await group.peer.acked() == [1, 2, 3]
-    assert await group.peer.acked() == [1, 2, 3]
-
-
-async def test_auto_ack_acks_whole_batches():
-    async with opened(auto_ack=True, then=(1, 2, 3)) as group:
-        batches = group.events.batches()
-        await anext(batches)
-        await group.push(4)
-        await anext(batches)
-        assert await group.peer.acked() == [1, 2, 3]
-    assert await group.peer.acked() == [1, 2, 3, 4]
-
-
-async def test_auto_ack_works_with_notices():
-    peer = GroupServer(last=-1, then=(0, 1))
-    async with open_to(peer) as conn, conn.subscribe_persistent("s", "g", auto_ack=True) as events:
-        items = events.with_notices()
-        assert await anext(items) == StreamMissing("s")
-        assert [(await anext(items)).number for _ in range(2)] == [0, 1]
-        assert await peer.acked() == [0]
+# --- on_error
 
 
 async def fail(how, scope):
@@ -294,76 +260,22 @@ async def fail(how, scope):
         raise ZeroDivisionError
 
 
-async def run_failing(how, taken, **options):
+async def run_failing(how, taken, acked=0, **options):
     """Take this many of the events 1 to 4, fail, and return the server."""
     peer = GroupServer(then=(1, 2, 3, 4))
     async with open_to(peer) as conn:
         with trio.CancelScope() as scope, suppress(ZeroDivisionError, KeyboardInterrupt):
             async with conn.subscribe_persistent("s", "g", **options) as events:
-                await take(events, taken)
+                await events.ack([await anext(events) for _ in range(acked)])
+                await take(events, taken - acked)
                 await fail(how, scope)
     return peer
 
 
-@pytest.mark.parametrize(
-    ("how", "naks"),
-    [("an error", [(NakAction.RETRY, "its consumer ended with ZeroDivisionError", [2])]), ("cancelled", [])],
-)
-async def test_auto_ack_does_not_ack_after_an_exception(how, naks):
-    peer = await run_failing(how, taken=2, auto_ack=True)
-    assert await peer.acks_and_naks() == [("ack", [1]), *naks]
-
-
-async def test_auto_ack_does_not_override_a_nak():
-    async with opened(auto_ack=True, then=(1, 2, 3)) as group:
-        one, two = await anext(group.events), await anext(group.events)
-        await group.events.nak(two, action=NakAction.PARK)
-        assert await group.numbers(1) == [3]
-        assert await group.peer.acks_and_naks() == [("ack", [1]), (NakAction.PARK, "", [2])]
-        await group.events.ack(one)
-        assert group.counts == (0, 1, 2)
-
-
-async def test_auto_ack_refuses_a_second_task_while_the_first_has_an_event(nursery):
-    async with opened(auto_ack=True, then=(1, 2, 3)) as group:
-        holding = trio.Event()
-
-        async def hold():
-            await group.take(1)
-            await holding.wait()
-
-        holder = Call(nursery, hold)
-        await wait_all_tasks_blocked()
-        for ask in (group.events.__anext__, group.events.next_list, group.events.next_with_notices):
-            with pytest.raises(trio.BusyResourceError, match="another task has an event of this subscription"):
-                await ask()
-        assert await group.peer.acks_and_naks() == []
-        holding.set()
-        await holder.value()
-        # The task has ended, so its event counts as handled.
-        assert await group.numbers(1) == [2]
-        assert await group.peer.acks_and_naks() == [("ack", [1])]
-
-
-async def test_auto_ack_refuses_a_second_task_while_the_first_waits(nursery):
-    async with opened(auto_ack=True) as group:
-        first = Call(nursery, group.numbers, 1)
-        await wait_all_tasks_blocked()
-        with pytest.raises(trio.BusyResourceError, match="another task is waiting"):
-            await anext(group.events)
-        await group.push(1)
-        assert await first.value() == [1]
-
-
-# --- on_error
-
-
-@pytest.mark.parametrize("auto_ack", [False, True])
-async def test_on_error_naks_only_events_that_were_taken_and_not_acked(auto_ack):
-    peer = await run_failing("an error", taken=3, auto_ack=auto_ack, on_error=NakAction.PARK)
-    assert await peer.acked() == ([1, 2] if auto_ack else [])
-    why = "its consumer ended with ZeroDivisionError"
-    assert (await peer.acks_and_naks())[-1] == (NakAction.PARK, why, [3] if auto_ack else [1, 2, 3])
+@pytest.mark.parametrize(("on_error", "action"), [(None, NakAction.RETRY), (NakAction.PARK, NakAction.PARK)])
+async def test_on_error_naks_only_events_that_were_taken_and_not_acked(on_error, action):
+    peer = await run_failing("an error", taken=3, acked=1, on_error=on_error)
+    assert await peer.acks_and_naks() == [("ack", [1]), (action, "its consumer ended with ZeroDivisionError", [2, 3])]
     assert peer.commands()[-1] == UNSUBSCRIBE
 
 
@@ -373,7 +285,7 @@ async def test_on_error_naks_nothing_without_an_error(how):
     assert await peer.acks_and_naks() == []
 
 
-async def test_on_error_spares_the_event_of_a_cancelled_worker():
+async def test_on_error_applies_to_the_event_of_a_cancelled_worker_too():
     peer = GroupServer(then=(1, 2))
 
     async def work(events):
@@ -387,7 +299,7 @@ async def test_on_error_spares_the_event_of_a_cancelled_worker():
             async with events, trio.open_nursery() as nursery:
                 nursery.start_soon(work, events)
                 nursery.start_soon(work, events)
-    assert await peer.acks_and_naks() == [(NakAction.RETRY, "its consumer ended with ExceptionGroup", [1])]
+    assert await peer.acks_and_naks() == [(NakAction.RETRY, "its consumer ended with ExceptionGroup", [1, 2])]
 
 
 # --- leaving

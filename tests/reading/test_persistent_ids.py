@@ -62,7 +62,7 @@ async def test_the_nak_of_the_second_does_not_hit_the_first(action, caplog):
     assert ("event 's/2' has the id of an earlier event" in caplog.text) is may_be_lost
 
 
-async def test_a_failed_block_does_not_skip_the_first_for_the_second():
+async def test_a_failed_block_naks_a_shared_id_once():
     async def fail(events):
         await anext(events)
         raise ValueError
@@ -70,7 +70,7 @@ async def test_a_failed_block_does_not_skip_the_first_for_the_second():
     peers = []
 
     async def consume():
-        async with opened(on_error=NakAction.SKIP) as group, trio.open_nursery() as nursery:
+        async with opened(on_error=NakAction.PARK) as group, trio.open_nursery() as nursery:
             peers.append(group.peer)
             await group.push(1, 2, id=SHARED)
             await anext(group.events)
@@ -78,7 +78,7 @@ async def test_a_failed_block_does_not_skip_the_first_for_the_second():
 
     with pytest.RaisesGroup(ValueError):
         await consume()
-    assert NakAction.SKIP not in [action for action, *_ in await peers[0].acks_and_naks()]
+    assert [(action, len(ids)) for action, *_, ids in await peers[0].acks_and_naks()] == [(NakAction.PARK, 1)]
 
 
 async def test_the_ack_of_the_second_does_not_count_for_the_retry_of_the_first():

@@ -9,7 +9,16 @@ from trio.testing import wait_all_tasks_blocked
 
 from tests.behaviours.consuming import assert_server_pushes_nothing, connected, next_item, take
 from tests.support.helpers import assert_nothing_left, new_events
-from trio_extreme import START, CheckpointBeyondEnd, Filter, NewEvent, PersistentSettings, Position, TooManyConsumers
+from trio_extreme import (
+    START,
+    CheckpointBeyondEnd,
+    Filter,
+    NewEvent,
+    PersistentEvent,
+    PersistentSettings,
+    Position,
+    TooManyConsumers,
+)
 
 POLL = 0.05
 OURS = Filter.by_stream("people")
@@ -19,7 +28,7 @@ SUBSCRIPTIONS = {
     "log": lambda conn: conn.subscribe_all(),
     "filtered": lambda conn: conn.subscribe_all(filter=OURS),
     "live": lambda conn: conn.subscribe_live("people"),
-    "group": lambda conn: conn.subscribe_persistent("people", "group", auto_ack=True),
+    "group": lambda conn: conn.subscribe_persistent("people", "group"),
 }
 READERS = {
     "stream": lambda conn: conn.read_stream("people", page_size=2),
@@ -46,6 +55,8 @@ async def poll(events, count, seconds=POLL):
             with trio.move_on_after(seconds):
                 event = await anext(events)
                 numbers += [event.number] if event.stream == "people" else []
+                if isinstance(event, PersistentEvent):
+                    await events.ack(event)
     return numbers
 
 
@@ -104,7 +115,7 @@ async def test_a_polled_subscription_outlasts_a_server_that_is_not_ready(node, c
 
 async def test_a_polled_subscription_finds_out_that_it_is_past_the_end(node, conn):
     node.faults.delay(4 * POLL)
-    async with conn.subscribe_all(after=Position(10**9, 10**9), on_ahead="raise") as events:
+    async with conn.subscribe_all(after=Position(10**9, 10**9)) as events:
         with pytest.raises(CheckpointBeyondEnd):
             await poll(events, 1)
 

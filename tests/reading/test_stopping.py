@@ -16,7 +16,7 @@ KINDS = {
     "log": lambda conn, _: conn.subscribe_all(),
     "filtered": lambda conn, name: conn.subscribe_all(filter=Filter.by_stream(name)),
     "live": lambda conn, name: conn.subscribe_live(name),
-    "group": lambda conn, name: conn.subscribe_persistent(name, "group", auto_ack=True),
+    "group": lambda conn, name: conn.subscribe_persistent(name, "group"),
 }
 
 

@@ -241,11 +241,12 @@ async def consume_batches(conn):
 
 
 async def consume_notices(conn):
-    async with conn.subscribe_persistent("live", "group", auto_ack=True) as events:
+    async with conn.subscribe_persistent("live", "group") as events:
         items = events.with_notices()
         await conn.append("live", NewEvent("t"))
-        while isinstance(await anext(items), Notice):
+        while isinstance(item := await anext(items), Notice):
             pass
+        await events.ack(item)
 
 
 ACTIONS = [value for value in globals().values() if iscoroutinefunction(value) and value.__module__ == __name__]

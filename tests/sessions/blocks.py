@@ -53,11 +53,13 @@ async def work_and_stop(trial, event, db=None):
     return STOP if event.number == SIZE - 1 else None
 
 
-async def work_through(trial, block):
+async def work_through(trial, block, *, acks=False):
     async with block as events:
         with trial.body():
             async for event in events:
                 await work(trial, event)
+                if acks:
+                    await events.ack(event)
                 if len(set(trial.handled)) == SIZE:
                     break
 
@@ -187,7 +189,7 @@ async def subscribe_all_live(trial):
 
 async def subscribe_persistent(trial):
     await create_group(trial)
-    await trial.disturb(partial(work_through, trial, trial.conn.subscribe_persistent(STREAM, "group", auto_ack=True)))
+    await trial.disturb(partial(work_through, trial, trial.conn.subscribe_persistent(STREAM, "group"), acks=True))
     await check_acks(trial)
 
 

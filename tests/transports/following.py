@@ -15,7 +15,9 @@ async def following(subscription):
     async def follow(items):
         async for item in items.with_notices():
             if not isinstance(item, te.StreamMissing):
-                seen.append(item.number if isinstance(item, te.Event) else type(item).__name__)  # noqa: PERF401
+                seen.append(item.number if isinstance(item, te.Event) else type(item).__name__)
+            if isinstance(item, te.PersistentEvent):
+                await items.ack(item)
 
     async with subscription as items, trio.open_nursery() as nursery:
         nursery.start_soon(follow, items)

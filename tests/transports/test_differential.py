@@ -229,7 +229,7 @@ class Play:
         return await self.follow(conn.subscribe_live(stream, **self.draw(resolve_links=BOTH)), stream)
 
     async def consume(self, conn, stream):
-        return await self.follow(conn.subscribe_persistent(stream, "g", auto_ack=True), stream)
+        return await self.follow(conn.subscribe_persistent(stream, "g"), stream)
 
     async def follow(self, subscription, stream):
         """Return the stored events and some new ones."""
@@ -238,7 +238,9 @@ class Play:
         async def collect():
             with trio.move_on_after(2):
                 async for event in subscription:
-                    events.append(event)  # noqa: PERF401 - they must outlast the cancellation
+                    events.append(event)
+                    if isinstance(event, te.PersistentEvent):
+                        await subscription.ack(event)
 
         async with subscription:
             await collect()
