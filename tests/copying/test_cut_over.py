@@ -284,7 +284,7 @@ async def test_a_group_on_the_log_continues_there_and_back(grpc_source):
     servers = grpc_source
     await place(servers.old, "a")
     for group in ("g", "idle"):
-        await servers.old.create_persistent(ALL, group, EAGER, filter=Filter.by_stream("order-", "other-"))
+        await create_as_other_clients(servers.old, ALL, group, EAGER, filter=Filter.by_stream("order-", "other-"))
     await place(servers.old, "bcde")
     await consume(servers.old, ALL, "g", count=2, park=lambda event: event.type == "b")
     assert await servers.cut_over() == []

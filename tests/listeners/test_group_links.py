@@ -3,6 +3,7 @@
 import pytest
 import trio
 
+from tests.support.apis import each_api
 from tests.support.draining import drain
 from tests.support.group_users import ADMIN, OPS, SERVERS, connected, each_operator, each_protocol
 from tests.support.helpers import new_events
@@ -18,7 +19,9 @@ from trio_extreme import (
     NewEvent,
     PersistentSettings,
     Skip,
+    blocking,
 )
+from trio_extreme.testing import serve_event_store
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
@@ -78,6 +81,38 @@ async def test_the_listener_stops_at_unresolved_links_until_the_group_is_updated
         await conn.update_persistent("$ce-order", "g", PersistentSettings(resolve_link_tos=True))
         await listen(conn, "$ce-order", collecting(handled), **options)
     assert sorted(handled) == ["order-1", "order-2", "order-3"]
+
+
+async def test_neither_a_fallback_nor_a_combination_hides_unresolved_links():
+    async def log(_):
+        pass
+
+    with_fallback = collecting([])
+    with_fallback.otherwise(log)
+    async with connected("26.1", "grpc", "ops") as (_, conn):
+        await create_as_other_clients(conn, "links", "g")
+        await link(conn, "0@orders")
+        for handlers in (with_fallback, Handlers.all(collecting([]), collecting([], "Paid"))):
+            with pytest.raises(InvalidArgument, match="delivers links"):
+                await listen(conn, "links", handlers)
+
+
+@each_api
+def test_each_api_stops_at_an_unresolved_link(face):
+    async def mail(_):
+        pass
+
+    async def main(settings):
+        handlers = face.module.Handlers()
+        handlers.on("Placed")((lambda _: None) if face.module is blocking else mail)
+        async with face.block(face.module.open_connection(settings)) as conn:
+            await face.do(conn.create_persistent("links", "g", PersistentSettings(resolve_link_tos=False)))
+            await face.do(conn.append("links", NewEvent("$>", b"0@orders")))
+            with pytest.raises(InvalidArgument, match="delivers links"):
+                await face.do(face.module.GroupListener(conn, "links", "g", handlers).run())
+
+    with serve_event_store(version="26.1") as server:
+        face.run(main(server.settings))
 
 
 @each_protocol
