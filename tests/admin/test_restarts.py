@@ -10,6 +10,7 @@ import trio
 from tests.admin.administering import PROTOCOLS, admin_of, http2_only
 from tests.cli.shell import Server
 from tests.copying.projecting import place, query
+from tests.support.other_clients import create_as_other_clients
 from tests.support.other_servers import switched_on
 from tests.support.web_server import WebServer, told
 from trio_extreme import (
@@ -81,9 +82,9 @@ async def restart_at(server, kind):
 
 
 @protocols
-async def test_consumers_rejoin_and_only_a_group_that_starts_at_the_end_loses_events(protocol, begun):
+async def test_consumers_rejoin_and_only_a_group_stored_with_minus_one_loses_events(protocol, begun):
     async with opened(protocol) as (_, conn, admin):
-        await conn.create_persistent("jobs", "late")
+        await create_as_other_clients(conn, "jobs", "late")
         await conn.append("jobs", NewEvent("Waiting"))
         async with conn.subscribe_persistent("jobs", "work") as events:
             assert (await anext(events)).type == "Waiting"
@@ -255,7 +256,7 @@ async def test_a_restart_reaches_the_leader(protocol, is_electing, begun):
         nodes = [f"{node.host}:{node.http_port}" for node in cluster.replicas]
         settings = Settings(nodes=nodes, grpc=protocol == "grpc", username="admin", password="changeit")
         async with open_connection(settings, connect=cluster.connect) as conn:
-            await conn.create_persistent("jobs", "work")
+            await create_as_other_clients(conn, "jobs", "work")
             await conn.append("jobs", NewEvent("Waiting"))
         if is_electing:
             cluster.kill(cluster.master)

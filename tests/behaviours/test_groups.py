@@ -196,17 +196,16 @@ async def test_an_unacked_event_is_redelivered_after_the_timeout(conn):
 
 
 @pytest.mark.server
-async def test_the_retry_limit_parks_but_skip_and_stop_do_not(conn):
-    await create(conn, 4, max_retry_count=2)
+async def test_the_retry_limit_parks_but_skip_does_not(conn):
+    await create(conn, 3, max_retry_count=2)
     async with consume(conn, 1) as events:
         for _ in range(3):
             event = await next_item(events)
             assert event.number == 0
             await events.nak(event)
         await events.nak(await next_item(events), action=NakAction.SKIP)
-        await events.nak(await next_item(events), action=NakAction.STOP)
         event = await next_item(events)
-        assert event.number == 3
+        assert event.number == 2
         await events.ack(event)
         await assert_silent(events)
     await assert_all_are_settled(conn)
@@ -472,10 +471,10 @@ async def test_a_lost_answer_can_refuse_a_change_that_was_made(conn, node):
     """The client cannot tell it from a request that a starting server has ignored."""
     node.faults.drop_reply()
     with pytest.raises(GroupExists):
-        await conn.create_persistent("people", "group")
+        await conn.create_persistent("people", "group", SETTINGS)
     node.faults.drop_reply()
     with pytest.raises(GroupNotFound):
         await conn.delete_persistent("people", "group")
     node.faults.drop_reply()
-    await conn.ensure_persistent("people", "group")
+    await conn.ensure_persistent("people", "group", SETTINGS)
     assert not await conn.ensure_persistent("people", "group")

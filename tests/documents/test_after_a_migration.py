@@ -213,7 +213,6 @@ async def test_a_restored_group_keeps_its_waiting_events(old, new, backup):
     await old.order(2, stream="orders")
     await back_up(old, backup)
     await restore(new, backup)
-    # The second backup has the mark of the first restore.
     await back_up(new, backup)
     async with open_node(version="26.1") as node, open_connection(node.settings) as conn:
         await restore(Shop(node, conn), backup)

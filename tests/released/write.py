@@ -401,21 +401,6 @@ async def export_groups(folder):
         await export(node, [ALL], folder / "groups.jsonl")
 
 
-async def store_start_marks(path):
-    """Cut over with two groups whose next event is number 1. Releases after 0.12.0 mark that start."""
-    async with (
-        open_node(port=None, version="23.10") as node,
-        open_connection(node.settings, connect=node.connect) as source,
-        opened(path, "26.1") as (_, target),
-    ):
-        await source.append("jobs", NewEvent("Old"))
-        await source.create_persistent("jobs", "waiting")
-        await source.create_persistent("jobs", "working", GROUP)
-        await source.append("jobs", [NewEvent("First"), NewEvent("Second")])
-        await source.append("$persistentsubscription-jobs::working-checkpoint", NewEvent.json("Checkpoint", 1))
-        await cut_over(source, target)
-
-
 async def deposit(conn, amount):
     """Send a command that always has the same id."""
     return await accounts_on(conn).decide("account-1", lambda _: [Deposited(amount), Deposited(1)], id="request-1")
@@ -442,7 +427,6 @@ async def write(folder):
     if is_since_0_9:
         await store_snapshot(folder / "tags.db", sizes_on)
         await export_groups(folder)
-        await store_start_marks(folder / "marks.db")
     async with opened(folder / "source.db", "4.1.1") as (node, conn):
         await fill(node, conn)
         await run_listeners(conn, FileCheckpoints(folder / "checkpoints.json"))
