@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from tests.support.helpers import assert_nothing_left
-from trio_extreme import Event, NewEvent, Reconnected, Settings, open_connection
+from trio_extreme import Event, NewEvent, Reconnected, open_connection
 from trio_extreme.embedded import User, open_node
 
 GAP = Reconnected(gap_possible=True)
@@ -38,7 +38,7 @@ class Route:
 
     @asynccontextmanager
     async def open(self, user="shop", **changes):
-        settings: Settings = self._node.settings.replace(username=user, **changes)
+        settings = self._node.settings.replace(username=user, **changes)
         async with open_connection(settings, connect=self._connect) as conn:
             yield conn
             assert_nothing_left(conn)
