@@ -15,7 +15,6 @@ from trio_extreme import (
     NewEvent,
     NotAuthenticated,
     StreamDeleted,
-    SubscriptionDropped,
     open_connection,
 )
 from trio_extreme.embedded import User, open_node
@@ -78,25 +77,19 @@ async def test_changes_of_a_catch_up_subscription_are_logged(event_store, logged
 
 
 async def test_changes_of_a_live_subscription_are_logged(event_store, logged, autojump_clock):
-    settings = event_store.settings.replace(live_buffer_events=2)
+    settings = event_store.settings.replace(buffer_events=2)
     async with open_connection(settings, connect=event_store.connect) as conn:
         async with conn.subscribe_live("people") as events:
             event_store.faults.kill_connections()
             await conn.append("people", new_events(1))
             await take(events, 1)
-            assert logged("subscriptions") == [
-                ("WARNING", "the subscription to stream 'people' was interrupted: events may be missing")
-            ]
+            assert logged("subscriptions") == []
             await conn.append("people", new_events(20))
-            await conn.ping()
-            for _ in range(2):
-                with pytest.raises(SubscriptionDropped):
-                    await take(events, 20)
-            ((level, text),) = logged("subscriptions")
-            assert level == "WARNING"
-            assert text.startswith(
-                "the subscription to stream 'people' was dropped: the consumer of stream 'people' was"
-            )
+            await conn.update_metadata("people", max_count=1)
+            await take(events, 1)
+            assert logged("subscriptions") == [
+                ("WARNING", "the subscription to stream 'people' has a gap: events may be missing, and cannot be read")
+            ]
         async with conn.subscribe_live("people"):
             pass
         assert logged("subscriptions") == []

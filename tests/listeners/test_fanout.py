@@ -5,7 +5,15 @@ import trio
 
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, running
-from trio_extreme import ALL, ANY, STOP, DropReason, FanoutListener, StreamDeleted, SubscriptionDropped, open_connection
+from trio_extreme import (
+    ALL,
+    ANY,
+    STOP,
+    CheckpointBeyondEnd,
+    FanoutListener,
+    StreamDeleted,
+    open_connection,
+)
 
 
 async def test_cancelling_at_any_step_leaves_nothing(conn, cancel_at_each_step):
@@ -18,29 +26,25 @@ async def test_cancelling_at_any_step_leaves_nothing(conn, cancel_at_each_step):
     assert await cancel_at_each_step(scenario, of_all=True) > 10
 
 
-async def test_a_slow_listener_subscribes_again_and_reports_the_gap(node, caplog):
+async def test_a_slow_listener_handles_every_event(node, caplog):
     seen, gaps = Seen(seconds=lambda event: 1), []
 
     async def gap():
         gaps.append(len(seen.checkpoints))
 
-    settings = node.settings.replace(live_buffer_events=5)
+    settings = node.settings.replace(buffer_events=5)
     async with open_connection(settings, connect=node.connect) as conn:
         async with running(FanoutListener(conn, "people", seen, gap=gap)):
             for event in new_events(20):
                 await conn.append("people", event)
             await trio.sleep(30)
-            assert gaps == [len(seen.checkpoints)]
-            assert seen.checkpoints == list(range(len(seen.checkpoints)))
-            written = await conn.append("people", new_events(1))
-            await trio.sleep(5)
-            assert seen.checkpoints[-1] == written.last
-        assert "was too slow, and was dropped: events may be missing" in caplog.text
+            assert (gaps, seen.checkpoints) == ([], list(range(20)))
+        assert "events may be missing" not in caplog.text
 
 
 async def test_handler_errors_and_stream_deleted_are_raised(conn, seen):
-    seen.errors = {0: [SubscriptionDropped("of the handler", DropReason.OVERFLOW)]}
-    with pytest.RaisesGroup(pytest.RaisesExc(SubscriptionDropped, match="of the handler")):
+    seen.errors = {0: [CheckpointBeyondEnd("of the handler", 1, 0)]}
+    with pytest.RaisesGroup(pytest.RaisesExc(CheckpointBeyondEnd, match="of the handler")):
         async with trio.open_nursery() as nursery:
             await nursery.start(FanoutListener(conn, "people", seen).run)
             await conn.append("people", new_events(1))

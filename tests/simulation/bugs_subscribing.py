@@ -18,6 +18,7 @@ from trio_extreme.reading import catch_up
 from trio_extreme.reading.catch_up import CatchUpSubscription
 from trio_extreme.reading.catch_up_position import FilteredCatchUpPosition, LogCatchUpPosition, StreamCatchUpPosition
 from trio_extreme.reading.filtered import FilteredSubscription
+from trio_extreme.reading.live import LiveSubscription
 from trio_extreme.reading.paging import MAX_READER_LOSSES
 
 # --- catching up
@@ -167,23 +168,15 @@ def pushes_not_filtered():
 
 
 @bug
-def gap_reported_only_once():
-    """The possible gap of the first reconnect is reported, and none of the later ones."""
-    opened = Mailbox.opened
-    reported: list[Mailbox] = []
-
-    def once(self, frame, *, again):
-        if again and self not in reported:
-            reported.append(self)
-            opened(self, frame, again=again)
-
-    with patch.object(Mailbox, "opened", once):
+def gap_not_reported():
+    """A live subscription passes hidden events without a notice."""
+    with patch.object(LiveSubscription, "_report_gap", lambda self: None):
         yield
 
 
 @bug
 def deaf_after_reconnect():
-    """The new session does not subscribe again."""
+    """The new session does not connect the consumers of groups again."""
     with patch.object(SubscriptionManager, "connected", lambda self: None):
         yield
 

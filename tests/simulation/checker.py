@@ -7,7 +7,7 @@ count as stored.
 Catch-up consumers received each event once, in order, as it is stored, and missed none that could be read all the time.
 `CaughtUp` never comes twice in a row. With a filter, everything before a `Checkpoint` came before it.
 
-Live consumers may miss events only where a possible gap was reported, and after their subscription was dropped.
+Live consumers may miss only events that could not be read all the time. In a stream, a gap was reported there.
 """
 
 from __future__ import annotations

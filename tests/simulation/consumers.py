@@ -15,7 +15,7 @@ from tests.simulation.client import TRANSIENT_ERRORS
 from tests.simulation.ledger import summarize
 from tests.simulation.oracle import Offset, Stored
 from tests.simulation.workloads import Context, Workload
-from trio_extreme import DropReason, Event, StreamDeleted, SubscriptionDropped, TrioExtremeError
+from trio_extreme import Event, StreamDeleted, TrioExtremeError
 from trio_extreme.model.notices import Notice
 from trio_extreme.model.values import ALL
 
@@ -73,9 +73,6 @@ class Consumer(Workload):
         self._absence = 0.0
         self.style = self.random.choice(("notices", "notices", "events", "batches"))
 
-    #: True if the subscription may be dropped for being too slow.
-    may_overflow = False
-
     @property
     def wants_notices(self) -> bool:
         return self.style == "notices"
@@ -108,9 +105,7 @@ class Consumer(Workload):
     def _ended(self, error: TrioExtremeError, *, inside: bool) -> None:
         """Faults may make entering a subscription fail, but must not end an open one."""
         self.note(f"ended with {summarize(error)}")
-        if isinstance(error, SubscriptionDropped) and error.reason is DropReason.OVERFLOW and self.may_overflow:
-            self.periods[-1].error = error
-        elif inside or not isinstance(error, TRANSIENT_ERRORS):
+        if inside or not isinstance(error, TRANSIENT_ERRORS):
             self.problem(f"ended with {summarize(error)}")
 
     @abstractmethod

@@ -78,8 +78,6 @@ _SETTINGS: dict[str, Sequence[object]] = {
     "max_queued_bytes": (1, 10_000, 64 * _MIB),
     "buffer_events": (1, 3, 20, 1000),
     "buffer_bytes": (1, 5000, 8 * _MIB, 8 * _MIB),
-    "live_buffer_events": (1, 10, 10_000),
-    "live_buffer_bytes": (5000, 32 * _MIB),
     "page_size": (1, 2, 10, 500),
 }
 """Short timeouts and small limits make rare situations frequent."""

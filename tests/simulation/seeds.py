@@ -66,7 +66,7 @@ FOUND_BY = {
     "exclusive_after_checkpoint": 15,
     "checkpoint_before_its_events": 3,
     "pushes_not_filtered": 0,
-    "gap_reported_only_once": 100003,
+    "gap_not_reported": 100003,
     "deaf_after_reconnect": 0,
     "resent_with_new_ids": 0,
     "any_resent_without_looking": 11,

@@ -29,7 +29,6 @@ SITUATIONS = {
     "one that was told of a gap": "Reconnected(gap_possible=True)",
     "one that missed nothing": "Reconnected(gap_possible=False)",
     "one that was ahead": "AheadOfServer(",
-    "one that was too slow": "live_buffer_",
     "one that went on later": "leaves to resubscribe",
     "a server that filters": "FILTERED_SUBSCRIBE_TO_STREAM",
     "one that does not": "does not filter",

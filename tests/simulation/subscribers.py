@@ -66,7 +66,7 @@ class CatchUp(Consumer):
             argument = {"start": START}
         elif kind == "ahead" and self.stream != ALL:
             ahead = len(stored) + self.random.randrange(4)
-            argument, start = {"after": ahead}, ahead + 1
+            argument, start = {"start": ahead + 1}, ahead + 1
         elif kind in ("end", "ahead"):
             argument, start = {"start": END}, self.oracle.next_durable_offset(self.stream)
         else:
@@ -138,34 +138,27 @@ class Absent(Filtered):
 
 
 class Live(Consumer):
-    """Follows new events. If it is dropped for being too slow, it subscribes again."""
-
-    may_overflow = True
+    """Follows new events."""
 
     def __init__(self, context: Context, source: str) -> None:
         super().__init__(context, source)
         # Without notices, the log reports gaps, and says less of where they are.
         self.style = self.random.choice(("notices", "notices", "notices", self.style))
         self._allowed: Offset
-        self.set_limits(self.client.settings.live_buffer_events, self.client.settings.live_buffer_bytes)
+        self.set_limits(self.client.settings.buffer_events, self.client.settings.buffer_bytes)
 
     def missing(self, period: Period) -> list[Offset]:
-        """Return the events that came while it was subscribed, outside of reported gaps."""
-        if not self.wants_notices and self._was_warned():
-            return []
-        # Over gRPC, a call that replaces another takes the events between them from the log.
-        wanted = [event for event in self.wanted(period) if event.scavenged_at is None or not self.client.settings.grpc]
-        return [event.offset for event in wanted if not _is_excused(period, event.offset)]
+        """Return the events that could be read at all times, and hidden ones that it has passed without a gap."""
+        shows_gaps = self.stream != ALL and (self.wants_notices or not self._was_warned())
+        wanted = self.wanted(period)
+        return [event.offset for event in wanted if event.lasting or (shows_gaps and _was_passed(period, event.offset))]
 
     def _was_warned(self) -> bool:
-        name = "the log of all streams" if self.stream == ALL else f"stream {self.stream!r}"
-        wanted = f"the subscription to {name} was interrupted: events may be missing"
+        wanted = f"the subscription to stream {self.stream!r} has a gap: events may be missing, and cannot be read"
         return wanted in self.client.trace.warnings
 
     def is_waiting(self, period: Period, *, at_the_end: bool) -> bool:
-        """Return whether the last event is still to come. Earlier ones may be in a gap."""
-        wanted = self.wanted(period) if at_the_end else []
-        return bool(wanted) and wanted[-1] == self.oracle.stored(self.stream)[-1]
+        return bool(self.missing(period))
 
     def open(self) -> Any:
         self._allowed = self.oracle.next_durable_offset(self.stream)
@@ -176,17 +169,17 @@ class Live(Consumer):
         self.periods.append(Period(self._allowed, self.oracle.next_offset(self.stream)))
 
 
-def _is_excused(period: Period, offset: Offset) -> bool:
-    """Return whether a possible gap was reported at this event, or the subscription had ended."""
+def _was_passed(period: Period, offset: Offset) -> bool:
+    """Return whether a later event came without the notice of a gap before it."""
     reported = False
     for entry in period.history:
         if isinstance(entry, Seen):
             if entry.offset > offset:
-                return reported
+                return not reported
             reported = False
         elif isinstance(entry.notice, Reconnected):
             reported |= entry.notice.gap_possible
-    return reported or period.error is not None
+    return False
 
 
 def _following(offset: Offset) -> Offset:

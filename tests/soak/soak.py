@@ -119,7 +119,7 @@ class Soak:
         self._conns = conns
         self._load = Load(ledger, wide, narrow, random)
         self._observers = [
-            Observer(ledger, wide, WIDE.live_buffer_events),
+            Observer(ledger, wide, WIDE.buffer_events),
             Observer(ledger, narrow, NARROW["buffer_events"]),
         ]
         self._tail_writer = AnyVersionWriter(wide, ledger, SHARED, len(self._load.writers) + 1, random)

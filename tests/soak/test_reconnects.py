@@ -55,7 +55,7 @@ class Consumers:
         async with conn.subscribe_live(STREAM) as events:
             self._live_again.set()
             async for item in events.with_notices():
-                if item == Reconnected(gap_possible=True):
+                if item == Reconnected(gap_possible=False):
                     self._live_again.set()
                 else:
                     self.seen_live.append(item.number)

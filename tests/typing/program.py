@@ -48,7 +48,6 @@ from trio_extreme import (
     PersistentSettings,
     PersistentSubscription,
     Position,
-    PushedEvent,
     Retry,
     ScavengeStatus,
     Settings,
@@ -135,11 +134,11 @@ async def read(conn: Connection) -> None:
 async def follow(conn: Connection) -> None:
     try:
         async with conn.subscribe_live("people") as events:
-            assert_type(events, LiveSubscription[PushedEvent])
+            assert_type(events, LiveSubscription[Event])
             async for event in events:
-                assert_type(event, PushedEvent)
+                assert_type(event, Event)
     except SubscriptionDropped as error:
-        if error.reason is DropReason.OVERFLOW:
+        if error.reason is DropReason.UNSUBSCRIBED:
             await follow(conn)
 
 
@@ -187,7 +186,7 @@ async def trace(conn: Connection) -> None:
     assert_type(await traced.ping(), float)
     async with traced.subscribe_live("people") as events:
         async for event in events:
-            assert_type(event, PushedEvent)
+            assert_type(event, Event)
 
     async def handle(event: Event) -> bool:
         return event.is_json

@@ -33,7 +33,7 @@ from trio_extreme.embedded import open_node
 __all__ = ["shop"]
 
 LEFT = SubscriptionDropped("the other listener has ended", DropReason.LEFT)
-OVERFLOW = SubscriptionDropped("too slow", DropReason.OVERFLOW)
+DROPPED = SubscriptionDropped("ended by the server", DropReason.OTHER)
 
 
 class Service:
@@ -116,7 +116,7 @@ async def test_a_group_gets_the_event_back(conn, service, caplog):
         (LEFT, 1.1, True),
         (ExceptionGroup("", [LEFT, ExceptionGroup("", [LEFT])]), 0.9, False),
         (ExceptionGroup("", [LEFT, KeyError()]), 0.1, True),
-        (OVERFLOW, 0.1, True),
+        (DROPPED, 0.1, True),
     ],
     ids=["in time", "too late", "nested", "mixed", "other reason"],
 )
