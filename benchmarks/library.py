@@ -97,7 +97,7 @@ async def _take_live(conn: Connection) -> None:
 async def ping_under_load(port: int, events: int) -> list[float]:
     """Return the seconds of each ping, while live events arrive on the same connection."""
     seconds: list[float] = []
-    async with open_connection(settings(port)) as conn, trio.open_nursery() as nursery:
+    async with open_connection(_holding(port, events * BUSY_ROUNDS)) as conn, trio.open_nursery() as nursery:
         subscription = await nursery.start(_keep_taking, conn, events)
         while not subscription.is_set():
             began = time.perf_counter()

@@ -36,8 +36,11 @@ STORED_STREAM = "bench-stored"
 """The same stream, to which nothing more is written: who subscribes is pushed nothing."""
 SHORT_STREAM = "bench-short"
 """Its first events alone, for many subscriptions at a time: `SHORT` are pushed to each."""
-BUSY_STREAM = "bench-busy"
-"""All events are pushed, `BUSY_ROUNDS` times, and meanwhile the peer answers what else it is asked."""
+BUSY_STREAM = "$mem-bench-busy"
+"""All events are pushed, `BUSY_ROUNDS` times, and meanwhile the peer answers what else it is asked.
+
+Only a stream in memory may repeat its numbers.
+"""
 GROUP = "workers"
 """A group of that stream, from its first event on: whoever connects is its only consumer."""
 EVENT_TYPE = "PersonCreated"

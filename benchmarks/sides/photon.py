@@ -11,7 +11,7 @@ from pathlib import Path
 from photonpump import connect, conversations as convo
 from photonpump.messages import NewEvent
 
-STREAM, STORED_STREAM, SHORT_STREAM, BUSY_STREAM = "bench", "bench-stored", "bench-short", "bench-busy"
+STREAM, STORED_STREAM, SHORT_STREAM, BUSY_STREAM = "bench", "bench-stored", "bench-short", "$mem-bench-busy"
 GROUP = "workers"
 PAGE, BATCH, WINDOW, SHORT, BUSY_ROUNDS, IN_FLIGHT = 500, 500, 100, 512, 10, 500
 SHORT_READS = 20

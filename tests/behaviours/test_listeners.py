@@ -245,8 +245,8 @@ async def test_fanout_survives_a_disconnect(conn, node, caplog, seen):
         await trio.sleep(1)
         await conn.append("people", new_events(1))
         assert await seen.wait_for(2) == [0, 1]
-    assert gaps == [1]
-    assert "the listener to 'people' was interrupted: events may be missing" in caplog.text
+    assert gaps == []
+    assert "events may be missing" not in caplog.text
 
 
 async def test_fanout_is_started_once_it_is_subscribed(conn, node, seen):

@@ -14,7 +14,8 @@ from tests.behaviours.consuming import (
     take_items,
     take_user_streams,
 )
-from tests.support.answers import Drop, confirm, dropped
+from tests.support.answers import Drop, confirm, dropped, page
+from tests.support.following import READ, READ_COMPLETED
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.peer import Call, open_to
 from tests.support.server import promptly, unique
@@ -147,8 +148,9 @@ async def test_a_drop_by_a_stopping_server_subscribes_again(peer, peer_conn, nur
     async with peer_conn.subscribe_live("s") as events:
         (request,) = [one for one in peer.log if one.command == Command.SUBSCRIBE_TO_STREAM]
         peer.send(Command.SUBSCRIPTION_DROPPED, request.correlation, dropped(Drop.Unsubscribed))
-        await confirm(peer, then=[7])
-        assert await take_items(events, 2) == [Reconnected(gap_possible=True), 7]
+        peer.always(READ, READ_COMPLETED, page([5], 6, end=True, last=5))
+        nursery.start_soon(partial(confirm, peer, 5, then=[6]))
+        assert await take_items(events, 3) == [Reconnected(gap_possible=False), 5, 6]
 
 
 async def test_access_denied_is_raised_on_entering(node):

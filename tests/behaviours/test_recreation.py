@@ -49,11 +49,13 @@ async def test_the_node_hides_the_stream_and_skips_pushes_until_the_fault_ends(n
     async with conn.subscribe_live(STREAM) as live:
         with node.faults.delay_recreation(skipped=range(1, 3)):
             await conn.append(STREAM, new_events(4))
-            assert await take(live, 2) == [1, 4]
+            assert await take(live, 1) == [1]
+            assert live.statistics().lag > 0
             with pytest.raises(StreamNotFound):
                 await conn.read_event(STREAM, 1)
             await trio.sleep(0.05)
             assert await conn.last_number(STREAM) == 4
+            assert await take(live, 3) == [2, 3, 4]
         await conn.delete_stream(STREAM, expected=ANY)
         await conn.append(STREAM, new_events(2))
         assert (await conn.read_event(STREAM, 6)).number == 6

@@ -9,7 +9,6 @@ import trio.testing
 from tests.behaviours.consuming import (
     assert_server_pushes_nothing,
     connected,
-    next_item,
     take,
     take_items,
     take_slowly,
@@ -17,7 +16,7 @@ from tests.behaviours.consuming import (
     write_singly,
 )
 from tests.support.helpers import new_events
-from trio_extreme import CaughtUp, DropReason, FellBehind, NewEvent, SubscriptionDropped
+from trio_extreme import CaughtUp, FellBehind, NewEvent
 from trio_extreme.wire.commands import Command
 
 # --- live
@@ -39,32 +38,21 @@ async def test_a_live_consumer_that_sleeps_keeps_the_connection(conn):
 
 
 async def test_the_live_buffer_is_bounded_in_events(node):
-    async with connected(node, live_buffer_events=10) as conn, conn.subscribe_live("people") as events:
+    async with connected(node, buffer_events=10) as conn, conn.subscribe_live("people") as events:
         await write_singly(conn, 12)
-        assert await take(events, 10) == list(range(10))
-        await assert_overflowed(events)
-        # It gets no more events, and has unsubscribed.
-        await conn.append("people", new_events(5))
-        await assert_overflowed(events)
+        assert events.statistics().buffered_events == 10
         await assert_server_pushes_nothing(conn)
+        assert await take(events, 12) == list(range(12))
 
 
 async def test_the_live_buffer_is_bounded_in_bytes(node):
     large = [NewEvent("happened", bytes(1000)) for _ in range(12)]
-    async with connected(node, live_buffer_bytes=10_000) as conn, conn.subscribe_live("people") as events:
+    async with connected(node, buffer_bytes=10_000) as conn, conn.subscribe_live("people") as events:
         for event in large:
             await conn.append("people", event)
         assert conn.statistics().subscriptions[0].buffered_bytes <= 10_000
-        numbers = await take(events, conn.statistics().subscriptions[0].buffered_events)
-        assert numbers == list(range(len(numbers)))
-        assert 5 < len(numbers) < 10
-        await assert_overflowed(events)
-
-
-async def assert_overflowed(events):
-    with pytest.raises(SubscriptionDropped) as info:
-        await next_item(events)
-    assert info.value.reason is DropReason.OVERFLOW
+        assert 5 < events.statistics().buffered_events < 10
+        assert await take(events, 12) == list(range(12))
 
 
 # --- catching up
@@ -103,7 +91,7 @@ async def test_a_consumer_slower_than_the_writer_loses_nothing(node):
 
 @pytest.mark.slow
 async def test_a_consumer_that_sleeps_disturbs_nobody(node, nursery):
-    settings = {"buffer_events": 10, "live_buffer_events": 10}
+    settings = {"buffer_events": 10}
     async with connected(node, **settings) as conn, conn.subscribe("people"), conn.subscribe_live("people"):
         async with conn.subscribe("people") as sleeper, conn.subscribe("people") as events:
             await take_until_caught_up(sleeper)

@@ -79,6 +79,8 @@ class Peer:
         #: The number of bytes in each `send_all`.
         self.sends = []
         self.closed = self._has_hung_up = self._is_checking_user = False
+        # The streams whose subscription may still ask for their last event.
+        self._just_subscribed = set()
 
     async def connect(self, host, port):
         _refuse_web_port(port)
@@ -122,7 +124,7 @@ class Peer:
             self._take(Request(command, correlation, payload, credentials))
 
     def _take(self, request):
-        if answer := self._answer_check(request):
+        if answer := self._answer_check(request) or self._answer_last_event(request):
             if not (self.closed or self._has_hung_up):
                 self.send(answer[0], request.correlation, answer[1])
             return
@@ -144,6 +146,24 @@ class Peer:
         if is_empty_append and self.requests(Command.READ_STREAM_EVENTS_BACKWARD):
             return Command.WRITE_EVENTS_COMPLETED, schema.WriteEventsCompleted(last_event_number=-1)
         return None
+
+    def _answer_last_event(self, request):
+        """Return an empty page for the read by which a new live subscription looks for an event to recognise."""
+        command = request.command
+        if command == Command.SUBSCRIBE_TO_STREAM:
+            self._just_subscribed.add(request.message.event_stream_id)
+        if command == Command.READ_STREAM_EVENTS_BACKWARD:
+            stream, start = request.message.event_stream_id, request.message.from_event_number
+            answer = schema.ReadStreamEventsCompleted(is_end_of_stream=True)
+        elif command == Command.READ_ALL_EVENTS_BACKWARD:
+            stream, start = "", request.message.commit_position
+            answer = schema.ReadAllEventsCompleted()
+        else:
+            return None
+        if stream not in self._just_subscribed or start != -1 or request.message.require_master:
+            return None
+        self._just_subscribed.remove(stream)
+        return answer_to(command), answer
 
     def _take_filtered(self, request):
         """Answer the question for filters like an old server. A real filtered read waits for `receive`."""
