@@ -49,7 +49,6 @@ from trio_extreme.wire.commands import Command
 
 SILENCE = ANONYMOUS.heartbeat_interval + ANONYMOUS.heartbeat_timeout
 """How long a dead server may stay unnoticed."""
-GAP = Reconnected(gap_possible=True)
 NO_GAP = Reconnected(gap_possible=False)
 
 
@@ -270,7 +269,7 @@ async def test_subscriptions_resume_after_the_machine_slept(conn, node, autojump
             with trio.fail_after(SILENCE + 1):
                 assert await take(events, 3) == [0, 1, 2]
             await writer.append("people", new_events(1))
-        assert await take(live, 1) == [3]
+        assert await take(live, 4) == [0, 1, 2, 3]
 
 
 async def test_a_blocked_event_loop_keeps_the_session(autojump_clock):
@@ -316,7 +315,7 @@ async def test_subscriptions_survive_a_long_outage(graceful, conn, node, three_e
         # A graceful stop takes a tenth of a second.
         await trio.sleep(600.1 if graceful else 600)
         with trio.fail_after(ANONYMOUS.max_reconnect_delay):
-            assert await take_items(live, 1) == [GAP]
+            assert await take_items(live, 1) == [NO_GAP]
         await conn.append("people", new_events(3))
         assert await take_items(events, 5) == [NO_GAP, 3, 4, 5, CaughtUp()]
         assert await take_items(live, 3) == [3, 4, 5]
@@ -365,18 +364,18 @@ async def test_every_disconnect_is_reported(conn, node):
             node.faults.kill_connections()
             assert [type(await next_item(changes)) for _ in range(2)] == [Lost, Reconnecting]
             assert await next_item(changes) == up
-            assert await take_items(events, 1) == [GAP]
+            assert await take_items(events, 1) == [NO_GAP]
             await conn.append("people", new_events(1))
             assert await take_items(events, 1) == [number]
 
 
-async def test_every_gap_is_logged(conn, node, caplog):
+async def test_a_reconnect_is_not_logged_as_a_gap(conn, node, caplog):
     async with conn.subscribe_live("people") as events:
         for number in range(5):
             node.faults.kill_connections()
             await conn.append("people", new_events(1))
             assert await take(events, 1) == [number]
-    assert len([record for record in caplog.records if "events may be missing" in record.message]) == 5
+    assert "events may be missing" not in caplog.text
 
 
 async def test_buffered_events_are_not_delivered_twice(conn, node):
