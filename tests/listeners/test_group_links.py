@@ -20,6 +20,7 @@ from trio_extreme import (
     PersistentSettings,
     Skip,
     blocking,
+    open_admin,
 )
 from trio_extreme.testing import serve_event_store
 
@@ -81,6 +82,22 @@ async def test_the_listener_stops_at_unresolved_links_until_the_group_is_updated
         await conn.update_persistent("$ce-order", "g", PersistentSettings(resolve_link_tos=True))
         await listen(conn, "$ce-order", collecting(handled), **options)
     assert sorted(handled) == ["order-1", "order-2", "order-3"]
+
+
+@each_protocol
+async def test_links_that_were_parked_before_the_update_bring_their_events(version, protocol):
+    handled = []
+    async with connected(version, protocol, "ops") as (node, conn):
+        await conn.create_persistent("links", "g", PersistentSettings(resolve_link_tos=False))
+        await conn.append("orders", NewEvent("Placed"))
+        await link(conn, "0@orders")
+        await drain(conn, "links", park=True)
+        await conn.update_persistent("links", "g", PersistentSettings(start_from=1, resolve_link_tos=True))
+        async with open_admin(node.settings, connect=node.connect) as admin:
+            await admin.replay_parked("links", "g")
+        await listen(conn, "links", collecting(handled))
+        assert await drain(conn, "links") == []
+    assert handled == ["orders"]
 
 
 async def test_neither_a_fallback_nor_a_combination_hides_unresolved_links():
