@@ -33,7 +33,7 @@ _DATA = bytes(EVENT_SIZE)
 
 def _holding(port: int, events: int) -> Settings:
     """Settings for a flood of live events: on a busy machine, more than the default buffer can wait."""
-    return settings(port).replace(live_buffer_events=events, live_buffer_bytes=2**30)
+    return settings(port).replace(buffer_events=events, buffer_bytes=2**30)
 
 
 async def _take(subscription: Subscription[Any], events: int) -> None:
@@ -97,7 +97,7 @@ async def _take_live(conn: Connection) -> None:
 async def ping_under_load(port: int, events: int) -> list[float]:
     """Return the seconds of each ping, while live events arrive on the same connection."""
     seconds: list[float] = []
-    async with open_connection(settings(port)) as conn, trio.open_nursery() as nursery:
+    async with open_connection(_holding(port, events * BUSY_ROUNDS)) as conn, trio.open_nursery() as nursery:
         subscription = await nursery.start(_keep_taking, conn, events)
         while not subscription.is_set():
             began = time.perf_counter()
@@ -153,15 +153,6 @@ async def acked_events(port: int, events: int) -> float:
             took = time.perf_counter() - began
     check_all(events, numbers, size)
     return took
-
-
-async def auto_acked_events(port: int, events: int) -> float:
-    """Events of a group, each acked by asking for the next."""
-    async with open_connection(settings(port)) as conn:
-        began = time.perf_counter()
-        async with conn.subscribe_persistent(STREAM, GROUP, in_flight=IN_FLIGHT, auto_ack=True) as subscription:
-            await _take(subscription, events)
-        return time.perf_counter() - began
 
 
 async def pages(port: int, events: int) -> float:
