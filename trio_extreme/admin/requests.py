@@ -85,6 +85,11 @@ class AdminRequest:
         return self.method != "GET"
 
     @property
+    def has_password(self) -> bool:
+        """True if the body contains a password."""
+        return isinstance(self.body, Mapping) and any(isinstance(value, Secret) for value in self.body.values())
+
+    @property
     def encoded_body(self) -> bytes:
         """The bytes of `body`."""
         if self.body is None:

@@ -27,6 +27,7 @@ from trio_extreme.errors import (
     NotMaster,
     TrioExtremeError,
 )
+from trio_extreme.model.cleartext import may_log_in_at_web
 from trio_extreme.model.nodes import Endpoint, Seed, join_address, map_endpoint
 from trio_extreme.model.settings import Settings, seeds_of, spelling_of, web_tls_of
 from trio_extreme.model.values import Credentials
@@ -308,8 +309,8 @@ class Discovery:
         seconds = lookup_timeout(self._settings) if is_patient else self._settings.gossip_timeout
         connect = await resolve(self._connect, *address.seed[:2], seconds)
         renewal = self._renewal
-        # A password that is meant for TLS does not go to a seed without it.
-        credentials = await renewal.prepare() if address.tls or not self._settings.tls else None
+        logs_in = may_log_in_at_web(self._settings, self._connect, address.seed.host, has_tls=bool(address.tls))
+        credentials = await renewal.prepare() if logs_in else None
         try:
             return await self._ask_as(connect, address, credentials)
         except NotAuthenticated as refusal:

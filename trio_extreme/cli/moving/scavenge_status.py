@@ -19,6 +19,7 @@ from trio_extreme.engine.connecting import open_stream
 from trio_extreme.engine.nodes import Discovery
 from trio_extreme.errors import AccessDenied, TrioExtremeError
 from trio_extreme.model.events import Event
+from trio_extreme.model.cleartext import may_log_in_at_web
 from trio_extreme.model.settings import Settings
 from trio_extreme.net.http import Request, exchange
 from trio_extreme.net.transport import Address, Connect
@@ -102,8 +103,8 @@ class Pages:
         settings = self._settings
         # A single node has one seed at most: the address of its web interface, if the settings show that.
         for seed, name, tls in await Discovery(settings, self._connect, Random(0), transport_for(settings)).seeds():  # noqa: S311 - there is only one
-            # A password that is meant for TLS does not go to a port without it.
-            user = settings.credentials if logs_in and (tls or not settings.tls) else None
+            may_log_in = may_log_in_at_web(settings, self._connect, seed.host, has_tls=bool(tls))
+            user = settings.credentials if logs_in and may_log_in else None
             request = Request("GET", path, (("accept", "application/json"),), user=user)
             address = Address(seed.host, seed.port, name)
             waiting = waiting_for(f"an answer from the web interface at {address}")

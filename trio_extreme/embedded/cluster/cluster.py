@@ -36,6 +36,7 @@ from trio_extreme.embedded.requests.acl import User, with_default_users
 from trio_extreme.embedded.storage.log import Log
 from trio_extreme.embedded.versions import find_version
 from trio_extreme.errors import InvalidArgument
+from trio_extreme.model.cleartext import in_memory
 from trio_extreme.model.values import as_str
 
 logger = logging.getLogger("trio_extreme.embedded")
@@ -111,6 +112,7 @@ class Cluster:
             await self._changed.park()
         return self._master.node
 
+    @in_memory
     async def connect(self, host: str, port: int) -> trio.abc.Stream:
         """Return a stream in memory to the node with this port. The host is ignored, as in `Node.connect`.
 

@@ -31,7 +31,7 @@ class Comparison:
 
     def find_difference(self, written: Any, read: Any, shapes: Sequence[Shape] = ()) -> str | None:
         """Return the path from these values to the first that differ, or None. `shapes` is what is declared of them."""
-        if _has_other_meaning(written, read) and _is_member_of_union(written, shapes):
+        if _has_other_meaning(written, read) and is_member_of_union(written, shapes):
             return ""
         if is_body(written) and type(read) is type(written):
             return self._compare_fields(written, read, shapes)
@@ -56,7 +56,7 @@ class Comparison:
                 path = self.find_difference(value, theirs.get(name), _shapes_of_value(shapes, name))
                 if path is not None:
                     return f".{name}{path}"
-        return None if ours.keys() == theirs.keys() else ""
+        return None if self._are_equal(ours.keys(), theirs.keys()) else ""
 
     def _compare_items(self, items: Iterable[tuple[object, object, Sequence[Shape]]]) -> str | None:
         paths = (self.find_difference(*item) for item in items)
@@ -73,7 +73,7 @@ class Comparison:
 
 
 def _unread_fields(body: Any) -> set[str]:
-    """Return the fields that are neither read nor compared, and so no part of the event: a lock, for example."""
+    """Return the fields that are neither passed nor compared, and so may be no part of the event: a lock, for example."""
     return {each.name for each in fields(body) if not each.init and not each.compare} if is_dataclass(body) else set()
 
 
@@ -84,7 +84,7 @@ def _has_other_meaning(written: object, read: object) -> bool:
     return isinstance(read, Enum) or (isinstance(read, tuple) and hasattr(read, "_fields"))
 
 
-def _is_member_of_union(value: object, shapes: Sequence[Shape]) -> bool:
+def is_member_of_union(value: object, shapes: Sequence[Shape]) -> bool:
     """Return whether a union names the class of this value. Elsewhere, a 1 may come back as a `float`."""
     classes = {each.cls for each in members(shapes) if not (each.accepts and each.accepts(None))}
     return len(classes) > 1 and type(value) in classes

@@ -35,6 +35,8 @@ class Hook(Enum):
     USERS_SERIALIZER = auto()
     #: An object is written with the fields of its own class, not those of the declared one.
     AS_ANY = auto()
+    #: An invalid value is omitted, or replaced by its default.
+    FALLBACK = auto()
 
 
 @dataclass(eq=False, kw_only=True)
@@ -101,6 +103,8 @@ class Record(Shape):
     extra: Shape | None = None
     #: Its JSON is that of its only field.
     is_root: bool = False
+    #: It rejects other keys.
+    forbids_extra: bool = False
 
 
 @dataclass(eq=False, kw_only=True)
@@ -178,6 +182,8 @@ class _Builder:
             case "json-or-python" if not _is_pydantics(schema.get("serialization", {}).get("function")):
                 # The value in Python need not have the type of its JSON, and either half may have the serializer.
                 return _hooked(inner("json_schema"), Hook.AFTER, Hook.SERIALIZER)
+            case "default" if schema.get("on_error", "raise") != "raise":
+                return _hooked(inner(), Hook.FALLBACK)
             case _ if kind in _INNER:
                 # The other half of such a schema may have functions, so a container around it is not checked at once.
                 return inner() if kind == "default" else Choice(parts=[inner(_INNER[kind])])
@@ -265,10 +271,11 @@ class _Builder:
         fields = {name: self._field(name, each, config) for name, each in declared.items()}
         parts = [each.shape for each in fields.values()]
         extra = None
-        if (schema.get("extra_behavior") or config.get("extra_fields_behavior")) == "allow":
+        behavior = schema.get("extra_behavior") or config.get("extra_fields_behavior")
+        if behavior == "allow":
             extra = self.build(schema.get("extras_schema", _ANY), config)
             parts.append(extra)
-        return Record(cls=cls, parts=parts, fields=fields, extra=extra)
+        return Record(cls=cls, parts=parts, fields=fields, extra=extra, forbids_extra=behavior == "forbid")
 
     def _field(self, name: str, schema: Schema, config: Schema) -> Field:
         alias = schema.get("validation_alias") or schema.get("alias")

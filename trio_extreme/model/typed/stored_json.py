@@ -43,9 +43,12 @@ def write(value: Any) -> bytes:
     return json.dumps(value).encode()
 
 
-def ways_to(root: Shape, is_wanted: Callable[[Shape], bool]) -> set[Shape]:
-    """Return the wanted shapes that get JSON as it is stored, and the shapes around them."""
-    shapes = shapes_in(root, unless=Hook.BEFORE)
+def ways_to(root: Shape, is_wanted: Callable[[Shape], bool], *, through_hooks: bool = False) -> set[Shape]:
+    """Return the wanted shapes that get JSON as it is stored, and the shapes around them.
+
+    With `through_hooks`, those count too whose JSON a function gets first.
+    """
+    shapes = shapes_in(root, unless=None if through_hooks else Hook.BEFORE)
     found = set(filter(is_wanted, shapes))
     while around := {shape for shape in shapes - found if not found.isdisjoint(shape.parts)}:
         found |= around
