@@ -18,8 +18,8 @@ from trio_extreme.copying.calls import read_events
 from trio_extreme.engine.connecting import open_stream
 from trio_extreme.engine.nodes import Discovery
 from trio_extreme.errors import AccessDenied, TrioExtremeError
-from trio_extreme.model.events import Event
 from trio_extreme.model.cleartext import may_log_in_at_web
+from trio_extreme.model.events import Event
 from trio_extreme.model.settings import Settings
 from trio_extreme.net.http import Request, exchange
 from trio_extreme.net.transport import Address, Connect

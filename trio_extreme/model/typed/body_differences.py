@@ -73,7 +73,7 @@ class Comparison:
 
 
 def _unread_fields(body: Any) -> set[str]:
-    """Return the fields that are neither passed nor compared, and so may be no part of the event: a lock, for example."""
+    """Return the fields that are neither passed nor compared. They need not be stored: a lock, for example."""
     return {each.name for each in fields(body) if not each.init and not each.compare} if is_dataclass(body) else set()
 
 

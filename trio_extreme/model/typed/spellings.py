@@ -92,7 +92,7 @@ def _tree(words: list[list[str]]) -> str:
     for _, group in groupby(sorted(words), lambda word: word[:1]):
         alike = list(group)
         # The words are sorted, so all share what the first and the last one share.
-        shared = len(commonprefix([alike[0], alike[-1]]))
+        shared = len(commonprefix([alike[0], alike[-1]]))  # noqa: RUF071 - these are no paths
         rest = "" if alike[0] == alike[-1] else _tree([word[shared:] for word in alike])
         branches.append("".join(alike[0][:shared]) + rest)
     return f"(?:{'|'.join(branches)})"
