@@ -332,15 +332,12 @@ async def pay_salaries(accounts, purpose):
         )
 
 
-async def test_a_loop_with_one_purpose_is_logged_at_most_once_an_hour(conn, accounts, caplog, monkeypatch):
-    monkeypatch.setattr("trio_extreme.aggregates.repeats._INTERVAL", 10)
+async def test_a_redelivery_for_other_streams_is_a_duplicate_and_is_logged_once(conn, accounts, caplog):
+    """Each `cause()` is another object, as if the event was read again."""
     await pay_salaries(accounts, lambda _: "salary")
     assert [await changes_in(conn, name) for name in "bcd"] == [[1], [], []]
     [warning] = warnings_in(caplog)
-    assert "although stream 'c' has none of its events. This is harmless if the command only checks" in warning
-    await trio.sleep(10)
-    await pay_salaries(accounts, lambda _: "salary")
-    assert len(warnings_in(caplog)) == 2
+    assert "'c' already has events that were caused by event 0" in warning
 
 
 async def test_a_loop_with_the_recipient_in_the_purpose_pays_each_once(conn, accounts, caplog):

@@ -1,5 +1,7 @@
 """`update_metadata` with concurrent writers: requests, retries and the deadline."""
 
+from itertools import count
+
 import pytest
 import trio
 
@@ -10,14 +12,11 @@ from tests.support.peer import ANONYMOUS, Call, Peer, open_to
 from trio_extreme import (
     NO_STREAM,
     Credentials,
-    NewEvent,
     OperationTimedOut,
     OutcomeUnknown,
     ReadOnly,
-    StreamMetadata,
     WrongExpectedVersion,
 )
-from trio_extreme.client.connection import UPDATE_ATTEMPTS
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
@@ -41,16 +40,23 @@ async def answer(peer, command, message):
     return request
 
 
-async def test_endless_conflicts_raise_wrong_expected_version(nursery):
-    peer = Peer()
-    async with open_to(peer) as conn:
-        call = Call(nursery, update, conn)
-        for number in range(UPDATE_ATTEMPTS):
+async def test_endless_conflicts_are_retried_with_growing_delays_until_the_deadline(nursery):
+    async def refuse_all():
+        for number in count():
             await answer(peer, READ, stored(number))
             sent = (await answer(peer, WRITE, not_written(Written.WrongExpectedVersion))).message
             assert (sent.event_stream_id, sent.expected_version, sent.require_master) == ("$$s", number, True)
-        error = await call.error()
-    assert (type(error), error.expected) == (WrongExpectedVersion, UPDATE_ATTEMPTS - 1)
+            times.append(trio.current_time())
+
+    peer, times = Peer(), []
+    async with open_to(peer, ANONYMOUS.replace(operation_timeout=10)) as conn:
+        nursery.start_soon(refuse_all)
+        with pytest.raises(WrongExpectedVersion) as caught:
+            await update(conn)
+        nursery.cancel_scope.cancel()
+    assert caught.value.expected == len(times) - 1
+    assert 0 < times[1] - times[0] < 0.1 < times[-1] - times[-2]
+    assert 9 < times[-1] < 10
 
 
 async def test_the_read_and_the_write_use_the_same_options(nursery):
@@ -124,13 +130,3 @@ async def test_custom_keys_are_written_as_they_were_when_the_call_began(node, co
         await trio.sleep(0.5)
         custom["owner"] = "ben"
     assert (await conn.get_metadata("s")).custom == {"owner": "ana"}
-
-
-async def test_unlike_set_metadata_it_keeps_the_events_of_a_deleted_stream_hidden(conn):
-    await conn.append("cart", NewEvent("Old"))
-    await conn.delete_stream("cart", expected=0)
-    await conn.append("cart", NewEvent("New"))
-    await conn.update_metadata("cart", max_count=10)
-    assert [event.type async for event in conn.read_stream("cart")] == ["New"]
-    await conn.set_metadata("cart", StreamMetadata(max_count=10))
-    assert [event.type async for event in conn.read_stream("cart")] == ["Old", "New"]

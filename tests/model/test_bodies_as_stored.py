@@ -4,11 +4,9 @@ import enum
 import itertools
 import json
 import pickle
-import threading
 from collections import defaultdict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field, make_dataclass
-from datetime import date
 from decimal import Decimal
 from typing import Annotated, Any, Literal, NamedTuple
 
@@ -19,7 +17,6 @@ from pydantic import (
     AliasPath,
     BaseModel,
     BeforeValidator,
-    ConfigDict,
     Discriminator,
     Field,
     PlainSerializer,
@@ -33,7 +30,6 @@ from pydantic import (
     field_serializer,
     model_validator,
 )
-from pydantic.alias_generators import to_camel
 from pydantic_core import PydanticCustomError
 
 from trio_extreme import (
@@ -67,10 +63,6 @@ def parse_value(kind, text):
 def encode(kind, value):
     body = make_dataclass("Body", [("value", kind)])(value)
     return EventTypes(type(body)).encode(body)
-
-
-def warnings_in(caplog):
-    return [record.getMessage() for record in caplog.records if record.name == "trio_extreme.events"]
 
 
 # --- numbers
@@ -141,25 +133,27 @@ ROUNDING = {
 
 @pytest.mark.parametrize("kind", ROUNDING.values(), ids=ROUNDING)
 @pytest.mark.parametrize("number", [LONG, "1.000000000000000001", "-9007199254740993.5e2"])
-def test_digits_that_are_lost_behind_a_function_are_logged_once(caplog, kind, number):
+def test_digits_that_would_be_lost_behind_a_function_raise(kind, number):
     cls = make_dataclass("Paid", [("means", list[kind])])
     for _ in range(2):
-        assert parse(cls, f'{{"means": [{{"amount": {number}}}]}}').means[0].amount == Decimal(repr(float(number)))
-    [warning] = warnings_in(caplog)
-    assert warning.startswith("Paid has lost digits of a Decimal")
-    assert number not in warning
+        with pytest.raises(UnreadableEvent, match="a Decimal would lose digits") as caught:
+            parse(cls, f'{{"means": [{{"amount": {number}}}]}}')
+    assert number not in str(caught.value)
 
 
 @pytest.mark.parametrize("kind", ROUNDING.values(), ids=ROUNDING)
 @pytest.mark.parametrize("number", ["19.90", "1.5000000000000000000", "0.30000000000000004", f'"{LONG}"', "9" * 30])
-def test_a_number_that_keeps_its_value_is_not_logged(caplog, kind, number):
+def test_a_number_that_keeps_its_value_is_read(kind, number):
     assert parse_value(kind, f'{{"amount": {number}}}').amount == Decimal(number.strip('"'))
-    assert warnings_in(caplog) == []
 
 
-def test_a_long_float_beside_a_decimal_is_not_logged(caplog):
-    parse_value(TokensWithInit, '{"amount": 0.1, "weight": 0.10000000000000001}')
-    assert warnings_in(caplog) == []
+@pytest.mark.parametrize("kind", ROUNDING.values(), ids=ROUNDING)
+def test_a_float_that_was_printed_with_17_digits_is_read(kind):
+    assert parse_value(kind, '{"amount": 19.899999999999999}').amount == Decimal("19.9")
+
+
+def test_a_long_float_beside_a_decimal_is_read():
+    assert parse_value(TokensWithInit, '{"amount": 0.1, "weight": 0.100000000000000001}').amount == Decimal("0.1")
 
 
 def test_an_after_validator_gets_all_digits_once():
@@ -379,86 +373,6 @@ def test_a_value_may_come_back_as_the_type_that_its_field_declares(kind, value):
     assert encode(kind, value).is_json
 
 
-# --- what is lost silently
-
-
-def test_a_field_without_init_is_named_once_and_not_stored(caplog):
-    @dataclass
-    class Fee:
-        amount: int
-        fee: int = field(init=False)
-        lock: Any = field(init=False, compare=False)
-
-        def __post_init__(self):
-            self.fee, self.lock = self.amount // 100, threading.Lock()
-
-    @dataclass
-    class Booked:
-        fees: list[Fee]
-        on: date = field(init=False, default_factory=lambda: date(2026, 1, 5))
-
-    types = EventTypes(Booked)
-    for _ in range(2):
-        new = types.encode(Booked([Fee(1000)]))
-        recorded("Booked", new.data).parse(Booked)
-        assert NewEvent.of(Fee(1000)).data == b'{"amount":1000}'
-    assert sorted(text.partition(". ")[0] for text in warnings_in(caplog)) == [
-        "Booked has fields with init=False: on",
-        "Fee has fields with init=False: fee, lock",
-    ]
-    assert all("make it an ordinary field" in text for text in warnings_in(caplog))
-
-
-def test_a_key_in_another_spelling_is_named_once_for_each_class_and_key(caplog):
-    @dataclass
-    class Line:
-        discount_cents: int = 0
-
-    @dataclass
-    class Placed:
-        lines: list[Line]
-        discount_cents: int = 0
-
-    for _ in range(2):
-        for text in '[], "discountCents": 5', '[], "DiscountCents" : 5', '[{}, {"discountCents": 5}]':
-            assert parse(Placed, f'{{"lines": {text}}}').discount_cents == 0
-    assert [text.partition(". ")[0] for text in warnings_in(caplog)] == [
-        f"{name} ignores the stored key {key!r}, so its field discount_cents gets the default"
-        for name, key in [("Placed", "discountCents"), ("Placed", "DiscountCents"), ("Line", "discountCents")]
-    ]
-
-
-def test_spellings_are_only_sampled_after_the_first_events(caplog):
-    cls = make_dataclass("Placed", [("discount_cents", int, 0)])
-    for _ in range(100):
-        parse(cls, "{}")
-    parse(cls, '{"discountCents": 5}')
-    assert warnings_in(caplog) == []
-    for _ in range(251):
-        parse(cls, '{"discountCents": 5}')
-    assert len(warnings_in(caplog)) == 1
-
-
-def test_a_class_for_camel_case_names_a_key_in_snake_case(caplog):
-    @dataclass
-    class Placed:
-        __pydantic_config__ = ConfigDict(alias_generator=to_camel)
-        discount_cents: int = 0
-
-    assert (parse(Placed, '{"discountCents": 5}'), warnings_in(caplog)) == (Placed(5), [])
-    parse(Placed, '{"discount_cents": 5}')
-    assert len(warnings_in(caplog)) == 1
-
-
-@pytest.mark.parametrize(
-    "text",
-    ["{}", '{"discount": 5}', '{"discount_cents": 5, "discountCents": 5}', '{"notes": {"discountCents": 5}}'],
-)
-def test_other_keys_are_no_reason_to_warn(caplog, text):
-    parse(create_model("Placed", discount_cents=(int, 0), notes=(dict[str, int], {})), text)
-    assert warnings_in(caplog) == []
-
-
 # --- what stops a stream
 
 
@@ -509,7 +423,7 @@ def refuse_oddly(value):
 def test_the_error_is_still_that_of_pydantic(kind):
     with pytest.raises(ValidationError) as caught:
         parse_value(kind, '"x"')
-    assert caught.value.json() == caught.value.__cause__.json()
+    assert caught.value.json() == caught.value.__context__.json()
     assert (caught.value.title, caught.value.error_count()) == ("Body", 1)
 
 
@@ -542,7 +456,7 @@ def test_the_error_has_no_reason_of_a_validator(validator, kind):
 def test_an_error_of_an_upgrade_names_the_event():
     types = EventTypes()
     types.add(Paid, older={"Old": lambda old: {"amount": int(old["sum"])}})
-    with pytest.raises(UnreadableEvent, match=r"event 3 of stream 'account'.*invalid literal"):
+    with pytest.raises(UnreadableEvent, match=r"event 3 of stream 'account'.*<lambda> has raised ValueError at line"):
         types.decode(recorded("Old", {"sum": "x"}, stream="account", number=3))
     with pytest.raises(KeyError, match="in event 3 of stream 'account', of type 'Old'"):
         types.decode(recorded("Old", {}, stream="account", number=3))

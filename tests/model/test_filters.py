@@ -60,8 +60,8 @@ NAMES = ["order-1", "customer-1", "reorder-1", "$ce-order", "", "Order-1", "ord�
         (Filter.by_stream(regex="order"), ["order-1", "reorder-1", "$ce-order"]),
         (Filter.by_stream(regex="^order"), ["order-1"]),
         (Filter.by_stream(regex="(?i)^order-[0-9]$"), ["order-1", "Order-1"]),
-        # Dots and stars of a prefix mean themselves.
-        (Filter.by_stream("o.*"), []),
+        # Dots and stars of a prefix mean themselves. Another client can have stored a star in a group's filter.
+        (Filter("stream", ("o.*",)), []),
         (Filter.exclude_system(), ["order-1", "customer-1", "reorder-1", "Order-1", "ordéř"]),
     ],
 )

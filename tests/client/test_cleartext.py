@@ -1,0 +1,180 @@
+"""A password or token leaves the machine unencrypted only if TLS is turned off explicitly.
+
+`FAR` is only a name here. Every connection goes to an embedded node, in memory or on the loopback interface.
+"""
+
+import pytest
+import trio
+
+from tests.bridge.conftest import server
+from tests.bridge.using import in_face
+from tests.support.apis import each_api
+from trio_extreme import Credentials, InvalidArgument, NewEvent, NotAuthenticated, Settings, open_admin, open_connection
+from trio_extreme.embedded import open_cluster
+
+__all__ = ["server"]
+
+FAR = "es.example.com"
+ADMIN = Credentials("admin", "changeit")
+USER = {"username": "admin", "password": "changeit"}
+
+
+@pytest.fixture
+def version():
+    """It has both protocols, and serves anonymous users."""
+    return "22.10"
+
+
+class Network:
+    """A function for `connect=` that leads every host to a node, and notes the hosts."""
+
+    def __init__(self, node):
+        self.hosts = []
+        self._node = node
+
+    async def __call__(self, host, port):
+        self.hosts.append(host)
+        return await self._node.connect(host, port)
+
+
+async def get_token():
+    return Credentials(token="a.b.c")
+
+
+@each_api
+@in_face
+async def test_no_api_sends_a_password_until_tls_is_turned_off(face, server):
+    async def connect(_, port):
+        return await trio.open_tcp_stream("127.0.0.1", port)
+
+    api = face.module
+    far = Settings(host=FAR, port=server.settings.port, http_port=server.settings.http_port)
+    refused = pytest.raises(InvalidArgument, match=f"sent to {FAR} unencrypted: set tls=True, or tls=False")
+    with refused:
+        async with face.block(api.open_connection(far.replace(**USER), connect=connect)):
+            pass
+    async with face.block(api.open_connection(far, connect=connect)) as conn:
+        with refused:
+            await face.do(conn.append("$s", NewEvent("A"), credentials=ADMIN))
+        await face.do(conn.append("s", NewEvent("A")))
+    async with face.block(api.open_admin(far, connect=connect)) as admin:
+        with refused:
+            await face.do(admin.users(credentials=ADMIN))
+    async with face.block(api.open_connection(far.replace(tls=False, **USER), connect=connect)) as conn:
+        assert (await face.do(conn.append("$s", NewEvent("A")))).last == 0
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        Settings(host=FAR, **USER),
+        Settings(host="192.0.2.1", token="a.b.c"),
+        Settings(host=FAR, get_credentials=get_token),
+        Settings(host=FAR, port=2113, grpc=True, **USER),
+        Settings(host="localhost.example.com", **USER),
+        Settings(nodes=["localhost:2113", f"http://{FAR}:2113"], **USER),
+        Settings(cluster_dns=FAR, **USER),
+        Settings.from_url(f"eventstore://admin:changeit@{FAR}"),
+        Settings.from_url(f"ConnectTo=tcp://admin:changeit@{FAR}:1113"),
+    ],
+)
+async def test_the_refusal_comes_before_any_connection(node, settings):
+    network = Network(node)
+    with pytest.raises(InvalidArgument, match="unencrypted") as caught:
+        async with open_connection(settings, connect=network):
+            pass
+    assert (network.hosts, trio.current_time()) == ([], 0)
+    assert "changeit" not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        f"eventstore://admin:changeit@{FAR}?tls=false",
+        f"esdb://admin:changeit@{FAR}:2113?tls=false",
+        f"ConnectTo=tcp://admin:changeit@{FAR}:1113;UseSslConnection=false",
+        Settings.from_env({"TRIO_EXTREME_URL": f"eventstore://admin:changeit@{FAR}", "TRIO_EXTREME_TLS": "false"}),
+        *[f"eventstore://admin:changeit@{host}" for host in ("LocalHost", "127.0.0.2", "[::1]", "[::ffff:127.0.0.1]")],
+    ],
+)
+async def test_tls_that_is_turned_off_and_this_machine_are_allowed(node, settings):
+    network = Network(node)
+    async with open_connection(settings, connect=network) as conn, open_admin(settings, connect=network) as admin:
+        assert (await conn.append("$s", NewEvent("A"))).last == 0
+        assert await admin.users()
+
+
+async def test_a_node_or_cluster_in_memory_may_have_any_name(node):
+    async with open_admin(Settings(host=FAR, **USER), connect=node.connect) as admin:
+        assert await admin.users()
+    async with open_cluster(port=None) as cluster:
+        settings = Settings(nodes=[f"{FAR}:2113"], endpoint_map=lambda _, port: (FAR, port), **USER)
+        async with open_connection(settings, connect=cluster.connect) as conn:
+            assert (await conn.append("$s", NewEvent("A"))).last == 0
+
+
+@pytest.mark.parametrize("mode", ["write", "read"])
+async def test_a_node_on_another_machine_that_a_local_seed_names_is_refused_at_once(autojump_clock, mode):
+    settings = Settings(nodes=["localhost:2113"], endpoint_map=lambda _, port: (FAR, port), mode=mode)
+    async with open_cluster(port=None) as cluster:
+        await cluster.wait_for_master()
+        network, began = Network(cluster), trio.current_time()
+        with pytest.raises(InvalidArgument, match=f"sent to {FAR} unencrypted"):
+            async with open_connection(settings.replace(**USER), connect=network):
+                pass
+        assert (network.hosts, trio.current_time()) == (["localhost"], began)
+        async with open_connection(settings, connect=network) as conn:
+            with pytest.raises(InvalidArgument, match=f"sent to {FAR} unencrypted"):
+                await conn.append("$s", NewEvent("A"), credentials=ADMIN)
+
+
+async def test_the_password_of_a_call_does_not_follow_a_redirect_to_another_machine(autojump_clock, caplog):
+    async with open_cluster(port=None) as cluster:
+        leader = await cluster.wait_for_master()
+        follower = next(node for node in cluster.nodes if node is not leader)
+        network = Network(cluster)
+        settings = Settings(port=follower.port, endpoint_map=lambda _, port: (FAR, port))
+        async with open_connection(settings, connect=network) as conn:
+            assert (await conn.append("$s", NewEvent("A"), credentials=ADMIN)).last == 0
+            assert FAR not in network.hosts
+    assert f"sent to {FAR} unencrypted" in caplog.text
+
+
+async def test_a_web_interface_on_another_machine_gets_no_password(node):
+    sent = []
+
+    async def connect(host, port):
+        stream = await node.connect(host, port)
+        if host == FAR:
+            send_all = stream.send_all
+            stream.send_all = lambda data: sent.append(bytes(data)) or send_all(data)
+        return stream
+
+    # The refusal of a password makes the library read the gossip.
+    settings = Settings(http_host=FAR, username="admin", password="wrong")
+    with pytest.raises(NotAuthenticated):
+        async with open_connection(settings, connect=connect):
+            pass
+    assert sent
+    assert b"authorization" not in b"".join(sent).lower()
+
+
+@pytest.mark.parametrize(
+    "settings", [Settings(http_host=FAR, **USER), Settings(nodes=[f"http://{FAR}:2113"], tls=True, **USER)]
+)
+async def test_an_admin_needs_tls_turned_off_for_the_web_interface(node, settings):
+    network = Network(node)
+    async with open_admin(settings, connect=network) as admin:
+        with pytest.raises(InvalidArgument, match="unencrypted"):
+            await admin.users()
+    assert network.hosts == []
+    async with open_admin(settings.replace(gossip_tls=False), connect=network) as admin:
+        assert await admin.users()
+
+
+async def test_the_password_of_another_user_is_not_sent_either(node):
+    network = Network(node)
+    async with open_admin(Settings(host=FAR), connect=network) as admin:
+        with pytest.raises(InvalidArgument, match="unencrypted"):
+            await admin.create_user("jane", "secret")
+    assert network.hosts == []

@@ -1,0 +1,172 @@
+"""A dataclass field with `init=False` is stored, and is read back with its stored value."""
+
+import json
+import threading
+from dataclasses import dataclass, field, make_dataclass
+from decimal import Decimal
+from itertools import count
+from typing import Annotated, Any, Literal, NamedTuple
+
+import pydantic
+import pytest
+from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, PlainSerializer, RootModel
+from pydantic.alias_generators import to_camel
+from typing_extensions import TypedDict
+
+from trio_extreme import EventTypes, InvalidArgument, NewEvent, UnreadableEvent
+from trio_extreme.testing import recorded
+
+rates = count(1)
+"""Each computation gives another fee."""
+
+
+@dataclass(frozen=True, slots=True)
+class Line:
+    amount: int
+    total_fee: Decimal = field(init=False)
+
+    def __post_init__(self):
+        object.__setattr__(self, "total_fee", Decimal(next(rates)))
+
+
+class Model(BaseModel):
+    line: Line
+
+
+class Camel(BaseModel):
+    model_config = ConfigDict(alias_generator=to_camel, populate_by_name=True, extra="forbid")
+    first_line: Line
+
+
+class Pair(NamedTuple):
+    number: int
+    line: Line
+
+
+class Keys(TypedDict):
+    line: Line
+
+
+@dataclass
+class Tree:
+    size: int
+    half: "Tree | None" = field(init=False)
+    serial: int = field(init=False, default_factory=lambda: next(rates))
+
+    def __post_init__(self):
+        self.half = Tree(self.size // 2) if self.size else None
+
+
+def read_back(body):
+    return recorded("Body", EventTypes(type(body)).encode(body).data).parse(type(body))
+
+
+def holding(kind, value):
+    return make_dataclass("Body", [("value", kind)])(value)
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        Line(1),
+        Tree(4),
+        Model(line=Line(1)),
+        Camel(first_line=Line(1)),
+        RootModel[list[Line]]([Line(1)]),
+        holding(list[Line | None], [Line(1), None, *map(Line, range(100))]),
+        holding(dict[int, tuple[str, Line]], {2: ("a", Line(1)), 1: ("b", Line(1))}),
+        holding(Line | Tree, Tree(1)),
+        holding(Pair, Pair(1, Line(1))),
+        holding(Keys, {"line": Line(1)}),
+        holding(Annotated[Line, BeforeValidator(lambda value: value)], Line(1)),
+    ],
+)
+def test_the_stored_value_is_read_wherever_the_class_is(body):
+    assert read_back(body) == body
+
+
+@pytest.mark.parametrize("decorate", [dataclass, pydantic.dataclasses.dataclass])
+@pytest.mark.parametrize("extra", ["ignore", "forbid"])
+def test_the_settings_of_the_class_apply(decorate, extra):
+    @decorate
+    class Charged:
+        __pydantic_config__ = ConfigDict(alias_generator=to_camel, extra=extra)
+        total_fee: int = field(init=False, default=0)
+        event_kind: Literal["charge"] = field(init=False, default="charge")
+
+        def __post_init__(self):
+            self.total_fee = next(rates)
+
+    body = Charged()
+    assert json.loads(NewEvent.of(body).data) == {"totalFee": body.total_fee, "eventKind": "charge"}
+    assert read_back(body) == body
+
+
+@pytest.mark.parametrize("decorate", [dataclass, pydantic.dataclasses.dataclass])
+def test_the_options_of_a_pydantic_field_apply(decorate):
+    @decorate
+    class Charged:
+        fee: int = Field(init=False, default=0, alias="Fee")
+        pin: str = Field(init=False, default="", exclude=True)
+        key: str = field(init=False, default="", metadata={"exclude": True})
+
+        def __post_init__(self):
+            self.fee, self.pin, self.key = next(rates), "1234", "secret"
+
+    body = Charged()
+    assert json.loads(NewEvent.of(body).data) == {"Fee": body.fee}
+    assert read_back(body) == body
+
+
+def test_an_event_without_the_key_gets_the_computed_value():
+    assert recorded("Line", {"amount": 1}).parse(Line).total_fee == next(rates) - 1
+
+
+def test_the_value_is_checked_like_any_other():
+    long = "1.123456789012345678901"
+    assert recorded("Line", b'{"amount":1,"total_fee":%s}' % long.encode()).parse(Line).total_fee == Decimal(long)
+    with pytest.raises(UnreadableEvent, match=r"Line\.total_fee is refused"):
+        recorded("Line", {"amount": 1, "total_fee": "x"}).parse(Line)
+    wrong = Line(1)
+    object.__setattr__(wrong, "total_fee", None)
+    with pytest.raises(InvalidArgument, match=r"Line\.total_fee does not allow None"):
+        NewEvent.of(wrong)
+
+
+def test_helpers_and_excluded_fields_are_not_stored():
+    @dataclass
+    class Issued:
+        number: int = field(init=False, compare=False, default_factory=lambda: next(rates))
+        lock: Any = field(init=False, compare=False)
+        ready: threading.Event = field(init=False, compare=False)
+        label: Annotated[str, Field(exclude=True)] = field(init=False)
+
+        def __post_init__(self):
+            self.lock, self.ready, self.label = threading.Lock(), threading.Event(), "issue"
+
+    body = Issued()
+    assert json.loads(NewEvent.of(body).data) == {"number": body.number}
+    assert (read_back(body).number, read_back(body).label) == (body.number, "issue")
+
+
+def test_a_field_that_cannot_be_stored_raises_only_when_it_is_written():
+    def make(kind):
+        namespace = {"__post_init__": lambda self: setattr(self, "span", range(3))}
+        return make_dataclass("Booked", [("span", kind, field(init=False))], namespace=namespace)
+
+    with pytest.raises(InvalidArgument, match=r"Booked\.span has init=False.*exclude=True"):
+        NewEvent.of(make(range)())
+    assert recorded("Booked", {}).parse(make(range)).span == range(3)
+    assert read_back(make(Annotated[range, Field(exclude=True)])()).span == range(3)
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        holding(frozenset[Line], frozenset([Line(1)])),
+        holding(Annotated[Line, PlainSerializer(lambda line: line.amount)], Line(1)),
+    ],
+)
+def test_a_field_whose_place_in_the_json_is_unknown_raises(body):
+    with pytest.raises(InvalidArgument, match="inside a set, or behind a serializer"):
+        NewEvent.of(body)
