@@ -16,7 +16,7 @@ from trio_extreme.net.http import Response
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
-SEEDS = Settings(nodes=["a", "b"], username="admin", password="changeit")
+SEEDS = Settings(nodes=["a", "b"], tls=False, username="admin", password="changeit")
 
 
 async def test_a_silent_node_gets_no_change_while_another_answers(nursery):

@@ -99,7 +99,7 @@ class Untyped:
     ("body", "complaint"),
     [
         (OneWay(member="hunter2"), r"OneWay.member is refused \(missing\)"),
-        (OneWayWithDefault(member="hunter2"), "OneWayWithDefault.member comes back as another value"),
+        (OneWayWithDefault(member="hunter2"), "member would get its default instead of the stored key 'Member'"),
         (Excluding(member="hunter2"), "Excluding.member comes back"),
         (Doubling(fee=1), "Doubling.fee comes back"),
         (Untyped({"fees": [Decimal(1)]}), r"Untyped.more\[…\]\[…\] comes back"),

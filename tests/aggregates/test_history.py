@@ -18,6 +18,7 @@ from tests.aggregates.accounts import (
     evolve,
     withdraw,
 )
+from tests.support.rights import store_default_acl
 from trio_extreme import (
     NO_STREAM,
     Acl,
@@ -127,7 +128,7 @@ async def test_a_soft_delete_is_noticed_with_few_rights(node, conn, may_write):
     await fill(accounts_on(conn))
     await delete(conn)
     if may_write:
-        await conn.set_default_acl(DefaultAcl(user_streams=Acl(read_metadata=["$admins"])))
+        await store_default_acl(conn, DefaultAcl(user_streams=Acl(read_metadata=["$admins"])))
     settings = node.settings.replace(username="kate", read_only=not may_write)
     async with open_connection(settings, connect=node.connect) as limited:
         assert await accounts_on(limited).load("new") == (Account(), NO_STREAM)

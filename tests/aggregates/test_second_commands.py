@@ -152,7 +152,7 @@ def in_days(days, _):
 
 def changing_line():
     line = SimpleNamespace()
-    for line.price in 1, 2:  # noqa: B020 - the object stays the same
+    for line.price in 1, 2:
         yield lambda _: [Booked(line.price, str(uuid4()))]
 
 

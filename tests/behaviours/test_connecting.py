@@ -87,7 +87,9 @@ async def test_cancelling_the_handshake_closes_the_socket(autojump_clock):
 
 
 def test_numbers_in_a_url_are_parsed():
-    settings = Settings.from_url("eventstore://admin:changeit@db.example:1234?page_size=100&connect_timeout=2.5")
+    settings = Settings.from_url(
+        "eventstore://admin:changeit@db.example:1234?tls=false&page_size=100&connect_timeout=2.5"
+    )
     assert (settings.port, settings.page_size, settings.connect_timeout) == (1234, 100, 2.5)
     with pytest.raises(InvalidArgument, match="port"):
         Settings.from_url("eventstore://db.example:many")

@@ -205,7 +205,9 @@ async def use(conn, right):
     elif right == "read_metadata":
         await conn.get_metadata(unique("persona"), credentials=JANE)
     elif right == "write_metadata":
-        await conn.set_metadata(unique("persona"), await conn.get_metadata(unique("persona")), credentials=JANE)
+        # It has all five permissions and a truncation, so the call reads nothing.
+        complete = (await conn.get_metadata(unique("persona"))).replace(truncate_before=0)
+        await conn.set_metadata(unique("persona"), complete, credentials=JANE)
     else:
         await conn.delete_stream(unique("persona"), expected=ANY, credentials=JANE)
 
@@ -257,7 +259,8 @@ async def test_a_revoked_right_ends_a_subscription_at_a_reconnect_or_an_event(ve
 
 async def test_the_default_acl_is_stored_and_enforced(admin):
     assert await admin.get_default_acl() == DefaultAcl()
-    acl = DefaultAcl(user_streams=Acl(write="staff"), system_streams=Acl(read=("$admins", "jane")))
+    staff_writes = Acl(**dict.fromkeys(KEYS, "$all") | {"write": "staff"})
+    acl = DefaultAcl(user_streams=staff_writes, system_streams=Acl(read=("$admins", "jane")))
     assert (await admin.set_default_acl(acl, expected=NO_STREAM)).last == 0
     stored = await admin.get_default_acl()
     assert (stored, stored.version) == (acl, 0)
@@ -268,7 +271,7 @@ async def test_the_default_acl_is_stored_and_enforced(admin):
     assert (await admin.get_default_acl(credentials=JANE)) == acl
     assert [event async for event in admin.read_all(count=1, credentials=JANE)]
     with pytest.raises(AccessDenied):
-        await admin.set_default_acl(DefaultAcl(), credentials=JANE)
+        await admin.set_default_acl(acl.replace(custom={"a": 1}), credentials=JANE)
     with pytest.raises(WrongExpectedVersion):
         await admin.set_default_acl(DefaultAcl(), expected=NO_STREAM)
     await admin.set_default_acl(stored.replace(user_streams=Acl()), expected=stored.version)

@@ -197,7 +197,9 @@ async def test_a_retried_set_metadata_notices_other_writers(conn, node):
         last = await conn.last_number("$$people")
         node.faults.half_open()
         async with open_connection(node.settings, connect=node.connect) as other, trio.open_nursery() as nursery:
-            call = Call(nursery, conn.set_metadata, "people", StreamMetadata(max_count=4), expected=last)
+            # It leaves nothing to keep, so the first request is the write.
+            metadata = StreamMetadata(max_count=4, acl=None, truncate_before=0)
+            call = Call(nursery, conn.set_metadata, "people", metadata, expected=last)
             for _ in range(others):
                 await other.set_metadata("people", StreamMetadata(max_count=5))
             assert isinstance(await call.error(), error)

@@ -63,7 +63,7 @@ async def test_a_refused_certificate(secret, url, for_authority, for_name):
 @pytest.mark.parametrize(
     ("settings", "remedy"),
     [
-        (Settings(tls=True), "tls=None"),
+        (Settings(tls=True), "tls=False"),
         (Settings.from_url("eventstores://db"), "tls=false"),
         (Settings.from_url("esdb://db"), "tls=false"),
         (Settings.from_url(f"{DOTNET}UseSslConnection=true"), "UseSslConnection=false"),

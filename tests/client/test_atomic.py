@@ -7,6 +7,7 @@ import pytest
 import trio
 
 from tests.support.grpc_nodes import KATE, open_over_grpc, types_in
+from tests.support.rights import store_default_acl
 from trio_extreme import (
     ANY,
     NO_STREAM,
@@ -128,7 +129,7 @@ async def test_the_deleted_stream_is_named_and_never_a_living_one(conn, hard, ex
 
 @only_on_25
 async def test_a_user_who_may_not_read_learns_that_one_of_the_streams_is_deleted(conn):
-    await conn.set_default_acl(DefaultAcl(user_streams=Acl(read=("$admins",))))
+    await store_default_acl(conn, DefaultAcl(user_streams=Acl(read=("$admins",))))
     await conn.delete_stream("gone", expected=ANY, hard=True)
     with pytest.raises(StreamDeleted, match="one of the streams 'living', 'gone'") as caught:
         await conn.append_atomically([to("living", "y", 99), to("gone", "y")], credentials=KATE)

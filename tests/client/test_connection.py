@@ -49,7 +49,7 @@ async def exchange(command, answer, method, *args, **options):
 
 
 async def test_repr_shows_only_the_address():
-    async with open_to(Peer(), ADMIN.replace(host="db.example", port=1234)) as conn:
+    async with open_to(Peer(), ADMIN.replace(host="db.example", port=1234, tls=False)) as conn:
         assert repr(conn) == "<Connection to db.example:1234>"
 
 

@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from tests.support.helpers import assert_nothing_left
+from tests.support.rights import store_default_acl
 from tests.support.service_user import ADMIN, SERVICE, keeping_order, open_service_cluster
 from trio_extreme import (
     NO_STREAM,
@@ -223,7 +224,7 @@ async def test_a_leader_refuses_promptly_and_an_ordinary_conflict_costs_nothing(
 @both_protocols
 async def test_a_user_who_may_create_no_stream_gets_the_refusal_as_it_is(version):
     async with open_at_leader(version) as (_, conn):
-        await conn.set_default_acl(DefaultAcl(user_streams=Acl(write=["$admins"])), credentials=ADMIN)
+        await store_default_acl(conn, DefaultAcl(user_streams=Acl(write=["$admins"])), credentials=ADMIN)
         await conn.set_metadata("s", StreamMetadata(acl=Acl(write=["kate"])), credentials=ADMIN)
         # In the first moment of a session, a denial may come from a node that is starting.
         await trio.sleep(0.25)

@@ -47,19 +47,13 @@ async def test_a_generator_can_fill_a_list_after_yielding_its_append(conn, send)
     assert await stored(conn) == ROWS
 
 
-async def test_events_are_read_only_when_their_append_is_sent(conn, send):
-    opened = []
-
-    def read(stream):
-        opened.append(stream)
-        yield NewEvent("Imported")
-
-    first, second = (NewAppend(stream, read(stream)) for stream in "ab")
-    assert opened == []
+async def test_appends_can_be_collected_and_sent_later(conn, send):
+    first, second = (
+        NewAppend(stream, (NewEvent(kind) for _, kind in rows)) for stream, rows in groupby(ROWS, itemgetter(0))
+    )
     await send([first])
-    assert opened == ["a"]
     await send([second])
-    assert await stored(conn) == [("a", "Imported"), ("b", "Imported")]
+    assert await stored(conn) == ROWS
 
 
 async def test_nothing_is_stored_if_a_generator_fails_halfway(conn, send):

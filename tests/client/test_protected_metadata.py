@@ -54,7 +54,10 @@ async def test_granting_one_permission_raises_and_the_remedy_removes_the_others(
     one = Acl(write="payroll")
     async with opened(face, settings) as conn:
         await face.do(conn.update_metadata("s", acl=BOTH))
-        for change in partial(conn.update_metadata, acl=one), partial(conn.set_metadata, metadata=StreamMetadata(acl=one)):
+        for change in (
+            partial(conn.update_metadata, acl=one),
+            partial(conn.set_metadata, metadata=StreamMetadata(acl=one)),
+        ):
             with pytest.raises(InvalidArgument, match=r"omits the stored read=\('hr',\), delete=\('staff',\)"):
                 await face.do(change("s"))
         stored = await face.do(conn.get_metadata("s"))
@@ -196,17 +199,17 @@ async def test_metadata_that_is_too_large_for_a_frame_is_not_sent(node):
         assert (await conn.set_metadata("s", StreamMetadata())).last == 0
 
 
-async def test_a_follower_gets_time_for_the_expected_version(version, autojump_clock):
+async def test_a_follower_that_lags_neither_refuses_the_right_version_nor_loses_the_acl(version, autojump_clock):
     async with open_cluster(port=None, version=version) as cluster:
         leader = await cluster.wait_for_master()
         follower = next(node for node in cluster.nodes if node is not leader)
         async with (
             open_connection(leader.settings, connect=cluster.connect) as direct,
             open_connection(follower.settings.replace(mode="read"), connect=cluster.connect) as conn,
-            trio.open_nursery() as nursery,
         ):
-            nursery.start_soon(partial(conn.set_metadata, "s", StreamMetadata(max_count=1), expected=0))
-            await trio.sleep(0.1)
-            await direct.update_metadata("s", acl=BOTH)
-            await trio.sleep(2)
-            assert await direct.get_metadata("s") == StreamMetadata(max_count=1, acl=BOTH)
+            cluster.lag(follower, 1)
+            for stream, expected in ("a", 0), ("b", ANY):
+                await direct.update_metadata(stream, acl=BOTH)
+                assert await conn.get_metadata(stream) == StreamMetadata()
+                await conn.set_metadata(stream, StreamMetadata(max_count=1), expected=expected)
+                assert await direct.get_metadata(stream) == StreamMetadata(max_count=1, acl=BOTH)

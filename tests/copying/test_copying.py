@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from tests.copying.helpers import events
+from tests.support.rights import store_default_acl
 from trio_extreme import (
     ANY,
     NO_STREAM,
@@ -138,7 +139,7 @@ async def test_acls_are_copied_before_the_events(servers):
     await old.append("s", events("a"))
     await old.set_metadata("s", secret)
     await old.set_metadata("$all", StreamMetadata(acl=Acl(read="ops")))
-    await old.set_default_acl(DefaultAcl(user_streams=Acl(write="ops")))
+    await store_default_acl(old, DefaultAcl(user_streams=Acl(write="ops")))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(servers.copy)
         async with new.subscribe("s") as arrived:

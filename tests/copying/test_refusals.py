@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from tests.copying.helpers import events, log, scavenge, shown, types
+from tests.support.rights import store_default_acl
 from trio_extreme import (
     ANY,
     Acl,
@@ -40,7 +41,7 @@ CHANGES = {
     "a stream that is back": lambda conn: conn.append("soft", events("b")),
     "a right": lambda conn: conn.update_metadata("s", acl=Acl(read="hr")),
     "a right on the log": lambda conn: conn.update_metadata("$all", acl=Acl(read="hr")),
-    "default rights": lambda conn: conn.set_default_acl(DefaultAcl(user_streams=Acl(read="hr"))),
+    "default rights": lambda conn: store_default_acl(conn, DefaultAcl(user_streams=Acl(read="hr"))),
     "a soft delete": lambda conn: conn.delete_stream("s", expected=ANY),
     "a hard delete": lambda conn: conn.delete_stream("s", expected=ANY, hard=True),
 }
@@ -177,7 +178,7 @@ async def test_an_event_of_others_stops_a_running_copy(servers):
 
 async def test_rights_that_were_set_on_the_target_are_replaced(servers):
     for conn, role in ((servers.old, "hr"), (servers.new, "ops")):
-        await conn.set_default_acl(DefaultAcl(user_streams=Acl(read=role)))
+        await store_default_acl(conn, DefaultAcl(user_streams=Acl(read=role)))
     await servers.new.update_metadata("$all", acl=Acl(read="ops"))
     await servers.copy()
     assert (await servers.new.get_default_acl()).user_streams.read == ("hr",)

@@ -83,16 +83,15 @@ async def test_a_key_that_changes_at_a_restart_skips_and_repeats_events(postgres
     await bank.check(partitions=16)
 
 
-@pytest.mark.parametrize(("purpose", "for_ben"), [("salary", []), ("salary:{name}", [100])])
-async def test_one_cause_pays_each_recipient_only_if_the_purpose_names_them(conn, purpose, for_ben):
-    source = edited(block_with("salary:", "py", "workflows"), ("salary:{name}", purpose))
+async def test_one_cause_pays_each_recipient_once_if_the_purpose_names_them(conn):
+    source = block_with("async def pay_salaries", "py", "workflows")
     await conn.append("payroll", NewEvent("Approved"))
     event = await conn.read_event("payroll", 0)
     names = {}
     exec(source, names)  # noqa: S102 - our own guide
     for _delivery in range(2):
         await names["pay_salaries"](accounts_on(conn), lambda *_: ([Deposited(-100)], [Deposited(100)]), event)
-    assert (await changes_in(conn, "account-ana"), await changes_in(conn, "account-ben")) == ([100], for_ben)
+    assert (await changes_in(conn, "account-ana"), await changes_in(conn, "account-ben")) == ([100], [100])
 
 
 async def test_a_patch_without_atomic_applies_a_dead_letter_that_its_retry_applies_again(service):

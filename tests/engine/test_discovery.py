@@ -266,7 +266,7 @@ async def test_wrong_password_is_final_at_the_master_or_at_two_nodes(nursery, st
     listed = answer(gossip(*members, ("Master", "m", 0)))
     nodes = {f"n{number}": [refusing() for _ in range(9)] for number in range(len(states))}
     web = Web(nursery, {"s": listed}, nodes)
-    settings = Settings(nodes=["s"], username="admin", password="secret", mode="read", first_attempts=4)
+    settings = Settings(nodes=["s"], username="admin", password="secret", tls=False, mode="read", first_attempts=4)
     error = await fail_to_open(settings, web.connect, NotAuthenticated if attempts else ConnectFailed)
     assert len([host for host in web.log if host != "s"]) == (attempts or 4)
     assert "secret" not in str(error)

@@ -222,7 +222,7 @@ async def test_a_seed_that_refuses_the_token_is_asked_again_with_the_next(provid
         server.answers["Gossip/Read"] = answer_with("Gossip/Read", members=[leader]) if is_known else refusal
         return await server.connect(host, port)
 
-    settings = Settings(nodes=["seed"], grpc=True, get_credentials=provider)
+    settings = Settings(nodes=["seed"], grpc=True, tls=False, get_credentials=provider)
     found = await Discovery(settings, connect, Random(1), transport_for(settings)).find()
     assert (found.address.host, provider.calls) == ("leader", 2)
 

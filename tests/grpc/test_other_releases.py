@@ -186,6 +186,6 @@ async def test_it_waits_at_the_web_interface_too(nursery):
     info = told({"dbVersion": "26.2.0"})
     refusal = told({"result": "Fail", "reason": "A replay or truncate is already in progress."}, 500)
     server = WebServer(nursery, info, refusal, info, told({"result": "Success"}))
-    async with te.open_admin("eventstore://admin:changeit@db:2113", connect=server.connect) as admin:
+    async with te.open_admin("eventstore://admin:changeit@db:2113?tls=false", connect=server.connect) as admin:
         await admin.replay_parked("s", "g")
     assert [request.method for request in server.requests] == ["GET", "POST"] * 2

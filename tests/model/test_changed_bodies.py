@@ -27,14 +27,13 @@ def read_back(body):
 
 
 @pytest.mark.parametrize(("first", "second"), [(model, model), (plain, plain), (model, plain)])
-def test_members_with_the_same_fields_are_reported_once(first, second, caplog):
+def test_members_with_the_same_fields_are_not_written(first, second):
     approved = first("Approved", by=str, at=int, kind=(str, "approved"))
     rejected = second("Rejected", at=int, by=str, kind=(str, "rejected"))
     for outer in model, plain:
         body = outer("Reviewed", verdicts=list[approved | rejected | None])(verdicts=[rejected(by="ana", at=1)])
-        NewEvent.of(body)
-        assert [record.args[0] for record in caplog.records] == ["Approved and Rejected"]
-        assert type(read_back(body).verdicts[0]) is approved
+        with pytest.raises(InvalidArgument, match=r"Reviewed.verdicts\[…\] .* another member of the union"):
+            NewEvent.of(body)
 
 
 @pytest.mark.parametrize("make", [model, plain])
@@ -67,19 +66,20 @@ def test_generic_members_differ_by_their_arguments(caplog):
 
 
 @pytest.mark.parametrize("validator", [BeforeValidator, AfterValidator])
-def test_the_users_code_may_tell_the_members_apart_and_does_not_run(validator, caplog):
-    calls = []
+def test_the_users_code_may_tell_the_members_apart(validator):
+    def choose(value):
+        to = value["to"] if isinstance(value, dict) else value.to
+        return sms(to) if to.isdigit() else mail(to)
+
     mail = plain("Mail", to=str)
     sms = plain("Sms", to=str)
-    checked = make_dataclass("Checked", [("to", str)], namespace={"__post_init__": lambda _: calls.append(1)})
-    hook = validator(calls.append)
-    for union in Annotated[mail | sms, hook], Annotated[mail, hook] | sms, checked | sms:
-        NewEvent.of(plain("Sent", way=union)(sms("555")))
-    assert calls == []
-    assert not caplog.records
+    body = plain("Sent", way=Annotated[mail | sms, validator(choose)])(sms("555"))
+    assert read_back(body) == body
+    with pytest.raises(InvalidArgument, match="another member of the union"):
+        NewEvent.of(plain("Sent", way=Annotated[mail | sms, validator(lambda value: value)])(sms("555")))
 
 
-def test_a_union_that_its_parent_resolves_or_never_stores_is_not_reported(caplog):
+def test_a_union_that_its_parent_resolves_or_never_stores_is_written(caplog):
     cat = model("Cat", called=str)
     dog = model("Dog", called=str)
 
@@ -100,8 +100,8 @@ def test_a_union_that_its_parent_resolves_or_never_stores_is_not_reported(caplog
         pet: cat | dog
         _notes: str = ""
 
-    NewEvent.of(Found(pet=dog(called="Rex")))
-    assert [record.args[0] for record in caplog.records] == ["Cat and Dog"]
+    with pytest.raises(InvalidArgument, match="another member of the union"):
+        NewEvent.of(Found(pet=dog(called="Rex")))
 
 
 class Edited(BaseModel):

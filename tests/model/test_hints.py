@@ -3,7 +3,15 @@
 import pytest
 
 import trio_extreme
-from trio_extreme import Filter, NotReady, OperationTimedOut, ServerError, StreamNotFound, TemporaryError
+from trio_extreme import (
+    Filter,
+    InvalidArgument,
+    NotReady,
+    OperationTimedOut,
+    ServerError,
+    StreamNotFound,
+    TemporaryError,
+)
 
 
 def test_one_class_catches_the_five_errors_that_mean_try_again():
@@ -26,8 +34,7 @@ def test_a_missing_stream_of_links_names_its_projection_and_advises_no_append(st
 
 
 @pytest.mark.parametrize("make", [Filter.by_stream, Filter.by_type])
-def test_a_wildcard_in_a_prefix_is_warned_of(make, caplog):
-    make("orders-"), make(regex="orders-.*")
-    assert not caplog.records
-    assert make("a", "orders-*").prefixes == ("a", "orders-*")
-    assert "a prefix has no wildcards, so 'orders-*' matches only names with an asterisk" in caplog.text
+def test_a_wildcard_in_a_prefix_is_refused(make):
+    assert make(regex="orders-.*").regex == "orders-.*"
+    with pytest.raises(InvalidArgument, match="a prefix needs no wildcard, so leave it out, or use regex="):
+        make("a", "orders-*")

@@ -40,7 +40,9 @@ def test_each_spelling_raises_in_each_kind_of_class(kind, earlier):
         cls = holder(list[kind()])
         parse(cls, {"value": [earlier]})
         for _ in range(2):
-            with pytest.raises(UnreadableEvent, match=f"user_id would get its default instead of the stored key '{key}'"):
+            with pytest.raises(
+                UnreadableEvent, match=f"user_id would get its default instead of the stored key '{key}'"
+            ):
                 parse(cls, {"value": [{}, {key: 5}]})
 
 

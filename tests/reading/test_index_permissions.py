@@ -46,7 +46,7 @@ async def test_a_user_who_has_lost_the_permission_gets_the_error(version):
     async with open_over_grpc(version) as (_, conn):
         await conn.set_default_acl(DefaultAcl(system_streams=Acl(read=KATE.login)))
         async with subscribed(conn) as events:
-            await conn.set_default_acl(DefaultAcl())
+            await conn.set_default_acl(DefaultAcl(system_streams=None))
             await conn.append("order-1", NewEvent("Secret"))
             with pytest.raises(AccessDenied):
                 await anext(events)

@@ -26,20 +26,18 @@ from trio_extreme.model.metadata import (
     StreamMetadata,
     check_default_acl,
     is_complete,
-    metastream,
     refuse_omissions,
     with_protection_of,
 )
 from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS, Credentials, WriteResult
 from trio_extreme.operations.base import Operation
 from trio_extreme.operations.metadata import ReadDefaultAcl, ReadMetadata, SetDefaultAcl, SetMetadata
+from trio_extreme.operations.writing import Append
 
 D = TypeVar("D", StreamMetadata, DefaultAcl)
 
 _FIRST_DELAY = 0.01
 _LONGEST_DELAY = 0.5
-_FOLLOWER_LAG = 1.0
-"""Seconds for which a follower may still lack the version that the caller expects."""
 
 
 async def set_metadata(
@@ -70,7 +68,10 @@ async def set_default_acl(
     engine: Engine, acl: DefaultAcl, expected: int, *, require_master: bool | None, credentials: Credentials | None
 ) -> WriteResult:
     """Do the work of `Connection.set_default_acl`, whose arguments were checked."""
-    check_default_acl(acl)
+    acl.to_json()
+    # If it was read, its `user_streams` may be what is stored already.
+    if NO_STREAM in (acl.version, expected):
+        check_default_acl(acl)
     if expected == NO_STREAM or is_complete(acl):
         return await engine.requests.call(SetDefaultAcl(acl, expected, require_master=require_master), credentials)
     change = _Change(engine, SETTINGS, ReadDefaultAcl, SetDefaultAcl, require_master)
@@ -118,6 +119,7 @@ class _Change(Generic[D]):
         self._current = engine.current
         self._owner = owner
         self._read: Callable[[], Operation[D]] = partial(read, require_master=require_master)
+        self._holder = self._read().stream
         self._write = partial(write, require_master=require_master)
         self._require_master = require_master
         self._deadline = engine.requests.deadline()
@@ -127,8 +129,9 @@ class _Change(Generic[D]):
 
         def revise(stored: D) -> D:
             if expected not in (ANY, stored.version, STREAM_EXISTS if stored.version != NO_STREAM else ANY):
-                holder = metastream(self._owner) if isinstance(document, StreamMetadata) else self._owner
-                raise WrongExpectedVersion(holder, expected, stored.version)
+                raise WrongExpectedVersion(self._holder, expected, stored.version)
+            if isinstance(document, DefaultAcl) and document.user_streams != stored.user_streams:
+                check_default_acl(document)
             return with_protection_of(stored, document)
 
         _, written = await self.apply(revise, credentials, expected)
@@ -161,17 +164,17 @@ class _Change(Generic[D]):
             stored = await self._requests.ask_leader_through(ask, self._read(), self._owner)
         return stored, revise(stored)
 
-    async def _read_at_least(self, ask: Ask, version: int) -> D:
-        """Read the document. Give a follower some time to get this version."""
-        until = min(trio.current_time() + _FOLLOWER_LAG, self._deadline)
-        delays = backoff(_FIRST_DELAY, _LONGEST_DELAY)
-        while True:
-            stored = await ask(self._read())
-            delay = next(delays)
-            may_lag = self._require_master is False or self._current.forwards
-            if stored.version >= version or not may_lag or trio.current_time() + delay >= until:
-                return stored
-            await self._pause(delay)
+    async def _read_at_least(self, ask: Ask, expected: int) -> D:
+        """Read the document. Raises `WrongExpectedVersion` if the leader does not have the expected version either."""
+        lowest = 0 if expected == STREAM_EXISTS else expected
+        stored = await ask(self._read())
+        if stored.version < lowest:
+            # The node may lag, or may have stopped leading. Only a write shows that, and this one has no events.
+            await ask(Append(self._holder, [], expected, require_master=self._require_master))
+            delays = backoff(_FIRST_DELAY, _LONGEST_DELAY)
+            while (stored := await ask(self._read())).version < lowest:
+                await self._pause(next(delays))
+        return stored
 
     async def _pause(self, seconds: float) -> None:
         with self._requests.until_ended():

@@ -14,6 +14,9 @@ from trio_extreme.model.settings import Settings, spelling_of
 
 F = TypeVar("F")
 
+NOWHERE = "in-memory.invalid"
+"""The host of an embedded node's port without a socket. It never resolves, so no password can reach a real server."""
+
 
 def in_memory(connect: F) -> F:
     """Mark a function for `connect=` that uses no network, whatever host it is given."""
@@ -26,7 +29,7 @@ def is_local(host: str) -> bool:
     try:
         address = ip_address(host)
     except ValueError:
-        return host.lower().removesuffix(".") == "localhost"
+        return host.lower().removesuffix(".") in ("localhost", NOWHERE)
     address = getattr(address, "ipv4_mapped", None) or address
     return address.is_loopback or address.is_unspecified
 

@@ -10,6 +10,7 @@ import trio
 from tests.listeners.dead_letters.bank import TABLE, entries_of
 from tests.listeners.dead_letters.retrying import A, B, C, bad_deploy, bank, bank_on, fail, slowly, turns, version
 from tests.support.listening import Seen, listen, logged, run_for, running
+from tests.support.rights import store_default_acl
 from tests.support.service_user import ADMIN, SERVICE, open_service_cluster
 from trio_extreme import (
     ALL,
@@ -312,7 +313,7 @@ async def test_an_event_is_found_to_be_gone_without_the_permission_to_read_metad
         open_node(port=None, version=version, users={"app": User("secret")}) as node,
         open_connection(node.settings, connect=node.connect) as conn,
     ):
-        await conn.set_default_acl(DefaultAcl(user_streams=Acl(read_metadata=())))
+        await store_default_acl(conn, DefaultAcl(user_streams=Acl(read_metadata=())))
         bank = bank_on(conn, path)
         await bank.write("a", rounds=1)
         listener = await bad_deploy(bank, stream=A)
