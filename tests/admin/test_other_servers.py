@@ -12,7 +12,7 @@ from trio_extreme.embedded import open_cluster, open_node
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 URL = "esdb://admin:changeit@db:24401?tls=false"
-NAMED = Settings(host="db", port=24401, grpc=True, username="admin", password="changeit")
+NAMED = Settings(host="db", port=24401, grpc=True, tls=False, username="admin", password="changeit")
 QUERY = "fromAll().when({})"
 
 

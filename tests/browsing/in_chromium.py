@@ -17,6 +17,7 @@ from playwright.sync_api import expect, sync_playwright
 
 from tests.cli.shell import Server, Subprocess
 from tests.support.postgres import dsn, postgres
+from tests.support.rights import store_default_acl
 from tests.support.versions import Shop, catch_up, fail_to_add
 from trio_extreme import (
     Acl,
@@ -326,7 +327,7 @@ def test_a_stream_leads_to_its_limits_and_rights(page, version):
     )
     with running(version=version) as node:
         node.call(lambda conn: conn.set_metadata("people", metadata))
-        node.call(lambda conn: conn.set_default_acl(DefaultAcl(user_streams=Acl(write="web"))))
+        node.call(lambda conn: store_default_acl(conn, DefaultAcl(user_streams=Acl(write="web"))))
         over_grpc = f"esdb://admin:changeit@127.0.0.1:{node.http_port}?tls=false"
         with browsing(node.admin_url if node.port else over_grpc) as address:
             page.goto(f"{address}#/stream?name=people")

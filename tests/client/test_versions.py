@@ -236,7 +236,7 @@ async def test_metadata_sets_limits_and_rights(conn, is_since):
         await numbers(conn.read_stream("people", credentials=OPS))
     with pytest.raises(WrongExpectedVersion) as caught:
         await conn.set_metadata("people", StreamMetadata(), expected=0)
-    assert caught.value.actual == (1 if is_since("4.1.1") else None)
+    assert caught.value.actual == 1
     await conn.delete_stream("people", expected=ANY)
     assert (await conn.get_metadata("people")).custom == {}
     await conn.delete_stream("people", expected=ANY, hard=True)

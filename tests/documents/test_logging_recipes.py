@@ -11,6 +11,7 @@ import pytest
 
 from tests.documents.pages import ROOT, read_page
 from trio_extreme import ALL, FanoutListener, Filter, Handlers, run_listeners
+from trio_extreme.model.warning_codes import with_code
 from trio_extreme.testing.threaded import serve_event_store
 from trio_extreme.wire.commands import Command
 
@@ -31,16 +32,17 @@ async def test_the_filter_silences_only_its_code(conn, caplog, monkeypatch):
     async def logged_codes():
         caplog.clear()
         logging.getLogger("shop").warning("a record without a code")
+        logging.getLogger("trio_extreme").warning("a record with another code", extra=with_code("shadowed-table"))
         handlers = Handlers()
         handlers.on("Paid")(AsyncMock())
-        async with run_listeners(FanoutListener(conn, ALL, handlers, filter=Filter.by_type("Order*"))):
+        async with run_listeners(FanoutListener(conn, ALL, handlers, filter=Filter.by_type("Order"))):
             return [getattr(record, "trio_extreme_code", None) for record in caplog.records]
 
-    assert await logged_codes() == [None, "asterisk-in-prefix", "unreachable-handler"]
+    assert await logged_codes() == [None, "shadowed-table", "unreachable-handler"]
     for handler in logging.getLogger().handlers:
         monkeypatch.setattr(handler, "filters", [])
     exec(example("monitoring", "addFilter"), {})  # noqa: S102 - the manual's example
-    assert await logged_codes() == [None, "asterisk-in-prefix"]
+    assert await logged_codes() == [None, "shadowed-table"]
 
 
 @pytest.mark.slow

@@ -182,11 +182,14 @@ def _reads():
 def _writes():
     same, search, never = Resend.SAME_IDS, Resend.LOOK_UP, Resend.NEVER
     # Each has the rule for each expected version.
+    # These leave nothing to keep, so each call is a single request.
+    metadata = StreamMetadata(acl=None, truncate_before=0)
+    default_acl = DefaultAcl(user_streams=None, system_streams=None)
     for name, arguments, ids, rules in (
         ("append", ("s", EVENTS), _IDS, {3: same, ANY: search, STREAM_EXISTS: search, NO_STREAM: search}),
         ("append", ("s", []), (), {ANY: same}),
-        ("set_metadata", ("s", StreamMetadata()), None, {3: same, NO_STREAM: same, ANY: never, STREAM_EXISTS: never}),
-        ("set_default_acl", (DefaultAcl(),), None, {3: same, ANY: search, NO_STREAM: search}),
+        ("set_metadata", ("s", metadata), None, {3: same, NO_STREAM: same, ANY: never, STREAM_EXISTS: never}),
+        ("set_default_acl", (default_acl,), None, {3: same, ANY: search, NO_STREAM: search}),
     ):
         for expected, rule in rules.items():
             verb = methodcaller(name, *arguments, expected=expected)
