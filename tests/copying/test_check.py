@@ -47,7 +47,7 @@ async def test_uncovered_placeholders(servers):
     await servers.old.update_metadata("s", truncate_before=2)
     await scavenge(servers.old)
     await servers.copy()
-    await servers.new.set_metadata("s", StreamMetadata())
+    await servers.new.update_metadata("s", truncate_before=None)
     assert await texts(servers) == ["placeholder 0 can be read on the target"]
 
 

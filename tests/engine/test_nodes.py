@@ -26,7 +26,7 @@ from trio_extreme.wire import schema
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
-SEED = Settings(nodes=["s"])
+SEED = Settings(nodes=["s"], tls=False)
 
 
 def not_master(host="", port=0, *, secure=False):

@@ -72,8 +72,14 @@ def test_one_of_a_hundred_fields_is_found():
 
 @pytest.mark.parametrize(
     "data",
-    [{}, {"discount": 5}, {"discountCents": None}, {"discount_cents": 0, "discountCents": 5}, {"notes": {"discountCents": 5}}],
-)  # fmt: skip
+    [
+        {},
+        {"discount": 5},
+        {"discountCents": None},
+        {"discount_cents": 0, "discountCents": 5},
+        {"notes": {"discountCents": 5}},
+    ],
+)
 def test_a_key_with_which_nothing_is_lost_is_read(data):
     assert parse(create_model("Placed", discount_cents=(int, 0), notes=(dict[str, int], {})), data).discount_cents == 0
 
