@@ -154,9 +154,9 @@ async def test_a_recreation_is_no_gap_while_the_metadata_still_marks_the_stream_
         if next(reads) == 0:
             await conn.delete_stream("prices", expected=ANY)
         else:
-            # The first write recreates the stream, with another value.
+            # The first write recreates the stream, with another value. With `acl`, the call makes no read of its own.
             for _ in range(2):
-                await conn.set_metadata("prices", StreamMetadata(truncate_before=1))
+                await conn.set_metadata("prices", StreamMetadata(truncate_before=1, acl=None))
 
     reads = count()
     await soft_delete(conn)
