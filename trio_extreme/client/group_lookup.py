@@ -18,6 +18,7 @@ from trio_extreme.engine.connecting import lookup_timeout
 from trio_extreme.engine.engine import Engine
 from trio_extreme.engine.nodes import Discovery, SeedAddress, authority_of
 from trio_extreme.errors import GroupNotFound, ServerError, TrioExtremeError
+from trio_extreme.model.cleartext import may_log_in_at_web
 from trio_extreme.model.values import Credentials
 from trio_extreme.net.http import Request, Response, exchange
 from trio_extreme.net.transport import resolve, start_tls
@@ -90,8 +91,7 @@ async def _fetch_pages(engine: Engine, stream: str, group: str, credentials: Cre
     target = f"/subscriptions/{quote(stream, safe='')}/{quote(group, safe='')}/info"
     user = credentials or engine.current.renewal.credentials
     for address in await Discovery(settings, connect, Random(0), engine.transport).seeds():  # noqa: S311 - any order will do
-        # A password that is meant for TLS does not go to a port without it.
-        sent = user if address.tls or not settings.tls else None
+        sent = user if may_log_in_at_web(settings, connect, address.seed.host, has_tls=bool(address.tls)) else None
         request = Request("GET", target, (("accept", "application/json"),), user=sent)
         with suppress(TrioExtremeError, OSError):
             connect_there = await resolve(connect, *address.seed[:2], lookup_timeout(settings))
