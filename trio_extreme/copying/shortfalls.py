@@ -5,6 +5,8 @@ The run continues after such a notice, so that it does all that it can. The comm
 
 from __future__ import annotations
 
+AS_ADMIN = "repeat this as a member of $admins"
+
 
 class Shortfall(str):
     """A notice that something is missing, wrong or unchecked on the target, with its remedy."""

@@ -43,7 +43,10 @@ class Sealer:
         return ready
 
     def finish(self, head: Position, options: Sequence[str]) -> bytes:
-        """Return the last line. `head` is the end of the log, and `options` are those that have left events out."""
+        """Return the last line. `head` is the end of the log.
+
+        `options` has the options that have left events out, and a phrase for each other way in which some may be missing.
+        """
         if options and not self._held:
             return b""
         claim = {"complete": False, "options": options} if options else {"complete": True, "head": str(head)}
@@ -94,18 +97,24 @@ class Verifier:
             return "does not match its checksum: lines were changed, moved or reformatted"
         return None
 
-    def find_damage(self) -> str | None:
+    def _find_damage(self) -> str | None:
         """After the last line: return how the lines differ from what was exported, if that is known."""
         if self.damage is None and self.states_format and self._summary is None:
             return f"is cut off: it has {counted(self.lines, 'line')}, and the final line with the checksum is missing"
         return self.damage
 
+    def find_loss(self) -> str | None:
+        """After the last line: return why events may be missing that the user has not left out, if that is known."""
+        doubts = [text for text in map(str, (self._summary or {}).get("options", ())) if not text.startswith("--")]
+        doubt = f"is incomplete: it was exported with {' and '.join(doubts)}, so it may lack events" if doubts else None
+        return self._find_damage() or doubt
+
     def find_problem(self) -> str | None:
         """After the last line: return why this is no whole backup, if that is known."""
         if not self.lines:
             return "is empty"
-        if damage := self.find_damage():
-            return damage
+        if loss := self.find_loss():
+            return loss
         if self._summary is None or self._summary.get("complete") is True:
             return None
         options = " and ".join(map(str, self._summary.get("options", ())))

@@ -10,14 +10,25 @@ import json
 from collections.abc import Callable, Container, Iterable, Sequence
 from contextlib import suppress
 
+from trio_extreme.copying.consumers.parked_events import leads_elsewhere
 from trio_extreme.copying.groups import Group, read_groups
 from trio_extreme.copying.links import parse_link
 from trio_extreme.copying.projections.orphans import restarts_consumers
 from trio_extreme.copying.reading.servers import Server
-from trio_extreme.copying.reading.system_streams import is_projected
+from trio_extreme.copying.reading.system_streams import is_programs_own, is_projected
 from trio_extreme.copying.selection import Changes
+from trio_extreme.copying.shortfalls import Shortfall
 from trio_extreme.copying.state.pair import Pair
-from trio_extreme.copying.state.stream_lists import EMITTED, FEW, LINKING, LeftOutNames, NamedStreams, name_some
+from trio_extreme.copying.state.stream_lists import (
+    EMITTED,
+    FEW,
+    LINKING,
+    LeftOutNames,
+    NamedStreams,
+    name_some,
+    read_list,
+)
+from trio_extreme.copying.verification.links import has_wrong_link
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.events import LINK_TYPE, Event, NewEvent
 from trio_extreme.model.values import ALL
@@ -40,11 +51,22 @@ class LinkingStreams(NamedStreams):
     async def note(self, streams: Iterable[Changes], emitted: Container[str]) -> None:
         """List the streams among these that have such links. Parked events are left to `warn_groups`."""
         for changes in streams:
-            if not changes.stream.startswith("$"):
+            if is_programs_own(changes.stream):
                 for name in _linked_streams(changes.events):
                     if (name in emitted or is_projected(name)) and hash((changes.stream, name)) not in self._hashes:
                         self._hashes.add(hash((changes.stream, name)))
                         await self.add(json.dumps([changes.stream, name]))
+
+    async def verify(self, pair: Pair) -> None:
+        """Give a `Shortfall` for each listed stream whose links do not lead to the same events on the target."""
+        for stream, linked in map(json.loads, sorted(await read_list(pair.target, LINKING))):
+            if await has_wrong_link(pair, stream, linked):
+                self._notice(
+                    Shortfall(
+                        f"links of stream {stream!r} lead to other events of stream {linked!r} on the target, or to "
+                        "none; repeat this when its projection has caught up, and otherwise write new links there"
+                    )
+                )
 
     def _describe(self, stream: str) -> str:
         return self._sentence.format(*json.loads(stream))
@@ -66,10 +88,11 @@ async def warn_groups(pair: Pair, notice: Callable[[str], object]) -> None:
         if await restarts_consumers(pair, group.stream):
             continue
         if streams := await _find_emitted(pair, group.own_stream("parked"), lambda _: True):
-            notice(
+            text = (
                 f"{group} has parked links into {name_some(streams)}, {_ELSEWHERE}; "
                 "replay them on the source, and repeat the cut-over"
             )
+            notice(Shortfall(text) if await leads_elsewhere(pair, group.own_stream("parked")) else text)
 
 
 def _chooser(group: Group) -> Callable[[str], bool]:

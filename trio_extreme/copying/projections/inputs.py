@@ -9,6 +9,7 @@ from trio_extreme.copying.links import parse_link
 from trio_extreme.copying.projections.emitted import is_emitted
 from trio_extreme.copying.projections.projections import Projection, read_projections
 from trio_extreme.copying.reading.servers import Server, Source
+from trio_extreme.copying.reading.system_streams import is_programs_own
 from trio_extreme.copying.selection import is_soft_delete, is_tombstone, parse_metadata
 from trio_extreme.copying.state.stream_lists import name_some
 from trio_extreme.errors import AccessDenied, StreamDeleted
@@ -48,7 +49,7 @@ async def find_lost_input(source: Source, projections: Sequence[Projection]) -> 
     async for page in source.log():
         suspects.update(stream_of(event.stream) for event in page if _may_hide(event))
         for event in page:
-            if event.type == LINK_TYPE and not event.stream.startswith("$") and (link := parse_link(event.data)):
+            if event.type == LINK_TYPE and is_programs_own(event.stream) and (link := parse_link(event.data)):
                 for projection in (one for one in projections if one.reads(event.stream)):
                     linked[projection].add(hash(link[0]))
     lost: dict[Projection, list[str]] = {projection: [] for projection in projections}
@@ -65,7 +66,7 @@ async def find_lost_input(source: Source, projections: Sequence[Projection]) -> 
 
 def _may_hide(event: Event) -> bool:
     """Return whether an event deletes or limits a stream of programs, or replaces metadata that may have."""
-    if stream_of(event.stream).startswith("$"):
+    if not is_programs_own(stream_of(event.stream)):
         return False
     if not is_metastream(event.stream):
         return is_tombstone(event)

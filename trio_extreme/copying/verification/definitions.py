@@ -14,6 +14,7 @@ from trio_extreme.admin.details import ProjectionDetails
 from trio_extreme.copying.projections.projections import DEFINITIONS, is_engine_2, read_registry
 from trio_extreme.copying.reading.backup import Backup
 from trio_extreme.copying.reading.servers import Server, Source
+from trio_extreme.copying.shortfalls import Shortfall
 from trio_extreme.copying.state.pair import Pair
 from trio_extreme.copying.verification.mismatch import Mismatch, describe_absence
 from trio_extreme.errors import ProjectionsNotRunning, TrioExtremeError
@@ -104,7 +105,8 @@ async def _read_definitions(side: Source, role: str, notice: Callable[[str], obj
         listed = await _ask_server(side)
     except TrioExtremeError as error:
         listed = None
-        notice(f"projections are not fully compared, because it is unknown which ones run on the {role}: {error}")
+        problem = f"projections are not fully compared, because it is unknown which ones run on the {role}: {error}"
+        notice(Shortfall(f"{problem}; repeat this with an address that reaches its web interface or gRPC"))
     names = {*registered, *STANDARD, *(listed or ())}
     if isinstance(side, Backup):
         names.update(stream.removeprefix(DEFINITIONS) for stream in side.streams(DEFINITIONS))

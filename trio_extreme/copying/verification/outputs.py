@@ -26,6 +26,7 @@ from trio_extreme.copying.projections.projections import (
 )
 from trio_extreme.copying.reading.servers import Server
 from trio_extreme.copying.selection import Selection, parse_metadata
+from trio_extreme.copying.shortfalls import Shortfall
 from trio_extreme.copying.state.pair import Pair
 from trio_extreme.copying.state.stream_lists import EMITTED, FEW, name_some, names_in
 from trio_extreme.copying.verification.comparing import Backwards
@@ -91,7 +92,8 @@ class OutputComparison:
                 remaining.remove(projection)
         except TrioExtremeError as error:
             rest = ", ".join(repr(one.name) for one in remaining)
-            self._notice(f"projections are not compared{f' ({rest})' if rest else ''}: {error}")
+            problem = f"projections are not compared{f' ({rest})' if rest else ''}: {error}"
+            self._notice(Shortfall(f"{problem}; correct that, and repeat the check"))
 
     async def _find_varying(self) -> None:
         """Find the projections that use the clock or chance, or read what such a one may have emitted, or its ids."""

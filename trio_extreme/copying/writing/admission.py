@@ -50,7 +50,7 @@ class Admission:
         if isinstance(source, Backup) and not self.renumber:
             await self._refuse_endless_placeholders(source)
         while True:
-            pair = await find_pair(source, target, self.notice)
+            pair = await find_pair(source, target)
             if await is_same_server(pair.source, pair.target):
                 raise CopyStopped(f"{SAME_SERVER}; check their addresses", PROGRESS)
             version = pair.record.version
@@ -171,7 +171,8 @@ class Admission:
             unordered = ", and --unordered keeps the order only within each stream"
             self.notice(
                 "the target's log has another order than the source's: streams that a later run adds come after those "
-                f"of the earlier one{'' if isinstance(pair.source, Backup) else unordered}"
+                f"of the earlier one{'' if isinstance(pair.source, Backup) else unordered}. A read model of several "
+                "streams may see an effect before its cause; to avoid that, copy all streams together to an empty server"
             )
         if entry.leaves_out and not self.selection.leaves_out:
             self.notice("an earlier run has left out events that were too large; --check names their streams")

@@ -1,0 +1,61 @@
+"""Checks that the default web port belongs to the server of a TCP address. Another server on that host may have it.
+
+The gossip names the TCP ports of a server's nodes. A single node up to 5.0 never answers that page, so it is accepted
+only with the default TCP port.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from http import HTTPStatus
+from typing import Any
+
+import trio
+
+from trio_extreme.admin import answers
+from trio_extreme.admin.call import probe_timeout
+from trio_extreme.admin.http import Web
+from trio_extreme.admin.requests import AdminRequest
+from trio_extreme.errors import InvalidArgument, ProtocolError
+from trio_extreme.model.settings import Settings
+
+_OLD_VERSIONS = ("3.", "4.", "5.")
+
+
+def assumes_web_port(settings: Settings) -> bool:
+    """Return whether the settings have the TCP port of a single node, and name no web interface."""
+    names_web = settings.http_host or settings.http_port != Settings.http_port or settings.port == settings.http_port
+    return not (settings.grpc or settings.is_cluster or names_web)
+
+
+async def require_own_web(web: Web, settings: Settings) -> None:
+    """Raise `InvalidArgument` unless this web interface is that of the server at the TCP port of the settings."""
+    if settings.port == Settings.port and await _is_old(web):
+        return
+    members: list[Any] = []
+    with trio.move_on_after(probe_timeout(settings)):
+        response = await web.exchange("GET", "/gossip")
+        if response.status not in (HTTPStatus.NOT_FOUND, HTTPStatus.REQUEST_TIMEOUT):
+            members = answers.items(
+                await web.read(AdminRequest(web.call.action, "GET", "/gossip"), response), "members"
+            )
+    keys = ("externalTcpPort", "externalSecureTcpPort")
+    require_tcp_port(settings, [one.get(key) for one in members if isinstance(one, dict) for key in keys])
+
+
+def require_tcp_port(settings: Settings, listed: Iterable[object]) -> None:
+    """Raise `InvalidArgument` unless the TCP port of the settings is among those that the default web port lists."""
+    if settings.port not in listed:
+        raise InvalidArgument(
+            f"http_port: the server at port {settings.http_port} of {settings.host} does not list the TCP port "
+            f"{settings.port}, so it may be another server; set http_port to the port of the web interface, or set "
+            f"http_host={settings.host} if it is the same server"
+        )
+
+
+async def _is_old(web: Web) -> bool:
+    with suppress(ProtocolError):
+        info = answers.parse_json(web.call.action, (await web.exchange("GET", "/info")).body)
+        return isinstance(info, dict) and str(info.get("esVersion")).startswith(_OLD_VERSIONS)
+    return False
