@@ -45,7 +45,7 @@ class Sealer:
     def finish(self, head: Position, options: Sequence[str]) -> bytes:
         """Return the last line. `head` is the end of the log.
 
-        `options` has the options that have left events out, and a phrase for each other way in which some may be missing.
+        `options` has the options that have left events out, and a phrase for each other cause of a loss.
         """
         if options and not self._held:
             return b""

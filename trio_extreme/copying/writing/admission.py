@@ -172,7 +172,7 @@ class Admission:
             self.notice(
                 "the target's log has another order than the source's: streams that a later run adds come after those "
                 f"of the earlier one{'' if isinstance(pair.source, Backup) else unordered}. A read model of several "
-                "streams may see an effect before its cause; to avoid that, copy all streams together to an empty server"
+                "streams may see an effect before its cause; to avoid that, copy everything at once to an empty server"
             )
         if entry.leaves_out and not self.selection.leaves_out:
             self.notice("an earlier run has left out events that were too large; --check names their streams")
