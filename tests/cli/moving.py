@@ -1,6 +1,7 @@
 """Moves between two nodes with the command line, and a comparison of them that does not use the check."""
 
 import os
+import re
 import shutil
 import subprocess
 from contextlib import suppress
@@ -126,6 +127,19 @@ def use(server, function):
     return trio.run(connected)
 
 
-def steps_of(result):
-    assert result.code == 0, result.err
-    return [line[2:] for line in result.err.partition("in this order:\n")[2].splitlines() if line.startswith("  ")]
+def steps_of(result, *, passwords=False):
+    """Return the listed lines of a run, which may have failed because they are still to be run.
+
+    Those for the standard users' passwords are left out by default, because they would lock a test out.
+    """
+    steps = [line[2:] for line in result.err.partition("in this order:\n")[2].splitlines() if line.startswith("  ")]
+    if not passwords:
+        steps = [step for step in steps if " user reset-password " not in step]
+        steps = steps[:-1] if steps and steps[-1].startswith("# last, because") else steps
+    assert result.code == 0 or (steps and is_incomplete(result)), result.err
+    return steps
+
+
+def is_incomplete(result):
+    """Return whether a cut-over or a restore has run to its end, and has failed because the target lacks something."""
+    return result.code == 1 and re.search(r"^Error: the (cut-over|restore) is incomplete", result.err, re.MULTILINE)
