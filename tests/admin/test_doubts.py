@@ -26,7 +26,7 @@ RESET_PROJECTION = "Projections/Reset"
 
 @pytest.mark.parametrize("status", [408, 502, 504])
 async def test_a_change_that_timed_out_on_its_way_is_in_doubt(nursery, status):
-    async with open_admin("eventstore://db", connect=WebServer(nursery, Response(status)).connect) as admin:
+    async with open_admin("eventstore://db?http_host=db", connect=WebServer(nursery, Response(status)).connect) as admin:
         with pytest.raises(OutcomeUnknown, match=str(status)):
             await admin.enable_projection("p")
 
@@ -72,7 +72,7 @@ async def test_a_projection_whose_update_is_refused_is_not_reset(nursery):
     stopped = told({"name": "p", "status": "Stopped", "mode": "Continuous"})
     old = told({"query": "fromAll()"})
     server = WebServer(nursery, stopped, old, stopped, old, Response(400), old)
-    async with open_admin("eventstore://db", connect=server.connect) as admin:
+    async with open_admin("eventstore://db?http_host=db", connect=server.connect) as admin:
         with pytest.raises(ServerError, match="updating projection 'p': the server answers 400"):
             await admin.ensure_projection("p", "fromStream('a')", reset=True)
 

@@ -24,7 +24,7 @@ from trio_extreme.net.http import Request, Response, exchange
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
-SINGLE = "eventstore://admin:changeit@db"
+SINGLE = "eventstore://admin:changeit@db?http_host=db"
 NOT_READY = Response(503, (("access-control-allow-headers", "Authorization, ES-ExpectedVersion"),))
 CALLS = {"read": lambda admin: admin.groups(), "change": lambda admin: admin.create_user("jane", "secret")}
 

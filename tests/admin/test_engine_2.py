@@ -53,4 +53,4 @@ async def test_a_reset_is_refused_before_anything_is_changed(opened, login):
     with pytest.raises(InvalidArgument, match=r"^name: projection 'p' has engine 2"):
         await admin.reset_projection("p", credentials=options["credentials"])
     assert len(await read(conn, "$projections-p")) == 1
-    assert await admin.ensure_projection("p", query(""), **options) == "updated"
+    assert await admin.ensure_projection("p", query(""), reset=False, **options) == "updated"

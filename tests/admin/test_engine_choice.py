@@ -49,7 +49,7 @@ async def test_the_engine_is_stored_and_cannot_change(protocol, engine, other):
         for text in (QUERY, QUERY + ";"):
             with pytest.raises(InvalidArgument, match=f"^engine: projection 'p' has engine {engine}"):
                 await admin.ensure_projection("p", text, engine=other)
-        assert await admin.ensure_projection("p", QUERY + ";") == "updated"
+        assert await admin.ensure_projection("p", QUERY + ";", reset=False) == "updated"
         assert await admin.ensure_projection("q", QUERY, engine=other) == "created"
         assert (await engines(conn, "p"), await engines(conn, "q")) == ([engine, engine], [other])
         await admin.disable_projection("p")
@@ -86,7 +86,7 @@ async def test_an_older_server_gets_no_request_for_engine_2(protocol, version):
     ("answer", "error"), [(told({}), Unsupported), (Response(404), ServerError), (b"", ConnectionLost)]
 )
 async def test_nothing_is_created_if_the_version_is_unknown(nursery, answer, error):
-    async with open_admin(Settings(), connect=WebServer(nursery, answer).connect) as admin:
+    async with open_admin(Settings(http_host="db"), connect=WebServer(nursery, answer).connect) as admin:
         with pytest.raises(error) as failed:
             await admin.create_projection("p", QUERY, engine=2)
     assert failed.type is error
@@ -96,7 +96,7 @@ async def test_nothing_is_created_if_the_version_is_unknown(nursery, answer, err
     "options", [*({"engine": one} for one in (0, 3, -1, True, "2", 2.0)), {"track_emitted_streams": True, "engine": 2}]
 )
 async def test_invalid_arguments_send_nothing(nursery, options):
-    async with open_admin(Settings(), connect=WebServer(nursery).connect) as admin:
+    async with open_admin(Settings(http_host="db"), connect=WebServer(nursery).connect) as admin:
         for method in (admin.create_projection, admin.ensure_projection):
             with pytest.raises(InvalidArgument, match=f"^{next(iter(options))}"):
                 await method("p", QUERY, emit=True, **options)

@@ -109,7 +109,7 @@ async def test_the_reset_follows_an_update_whose_answer_was_lost(nursery):
     stopped = told({"name": "p", "status": "Stopped", "mode": "Continuous"})
     old, new = told({"query": "fromAll()"}), told({"query": "fromStream('a')"})
     server = WebServer(nursery, stopped, old, stopped, old, b"", new, stopped, b"")
-    async with open_admin("eventstore://db", connect=server.connect) as admin:
+    async with open_admin("eventstore://db?http_host=db", connect=server.connect) as admin:
         with pytest.raises(OutcomeUnknown, match=r"(?s)resetting projection 'p'.*was updated, but perhaps not reset"):
             await admin.ensure_projection("p", "fromStream('a')", reset=True)
 

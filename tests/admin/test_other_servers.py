@@ -179,3 +179,38 @@ async def test_the_named_port_is_used_without_the_extra_grpc(node, other, monkey
 def test_a_change_to_tcp_in_two_steps_keeps_the_web_port(settings, http_port):
     tcp = settings.replace(grpc=False)
     assert (tcp.port, tcp.http_port) == (1113, http_port)
+
+
+# --- a TCP address
+
+
+def tcp_url(port, options=""):
+    return f"eventstore://admin:changeit@db:{port}{options}"
+
+
+@pytest.mark.parametrize(("version", "port"), [("4.1.1", 1114), ("23.10", 1114), ("26.1", 1114), ("26.1", 1113)])
+async def test_a_tcp_address_does_not_reach_another_server_at_the_default_web_port(other, port):
+    async with open_admin(tcp_url(port), connect=network({2113: web_of(other)})) as admin:
+        for call in (admin.users, lambda: admin.create_user("billing", "a-password")):
+            with pytest.raises(InvalidArgument, match=rf"does not list the TCP port {port}.*set http_host=db"):
+                await call()
+    assert not await has_user(other)
+
+
+@pytest.mark.parametrize("version", ["4.1.1", "23.10"])
+@pytest.mark.parametrize("url", [tcp_url(1113), tcp_url(1114, "?http_host=db")])
+async def test_a_tcp_address_reaches_its_own_server_without_a_delay(node, url):
+    async with open_admin(url, connect=network({2113: web_of(node)})) as admin:
+        with trio.fail_after(0.5):
+            await admin.create_user("billing", "a-password")
+    assert await has_user(node)
+
+
+async def test_the_gossip_proves_another_tcp_port():
+    async with open_cluster(port=None, version="23.10") as cluster:
+        leader = await cluster.wait_for_master()
+        port = max(node.port for node in cluster.nodes)
+        assert port != Settings.port
+        connect = network({2113: lambda *_: cluster.connect(leader.host, leader.http_port)})
+        async with open_admin(tcp_url(port), connect=connect) as admin:
+            assert "admin" in [user.login for user in await admin.users()]

@@ -54,26 +54,36 @@ async def test_ensure_creates_updates_and_otherwise_writes_nothing(node, admin, 
         assert await admin.ensure_projection("p", same, reset=True) == "unchanged"
     assert node.store.log.end == end
 
-    assert await admin.ensure_projection("p", TENS) == "updated"
+    assert await admin.ensure_projection("p", TENS, reset=False) == "updated"
     await order()
     assert await admin.projection_result("p") == {"n": 11}
     assert await admin.ensure_projection("p", TENS, emit=True) == "updated"
     assert await admin.ensure_projection("p", TENS, emit=True) == "unchanged"
     with pytest.raises(ProjectionFaulted):
         await admin.ensure_projection("p", "fromStream(", reset=True)
-    assert await admin.ensure_projection("p", TENS) == "updated"
+    assert await admin.ensure_projection("p", TENS, reset=False) == "updated"
     assert await admin.projection_state("p") == {"n": 11}
     assert await admin.ensure_projection("p", COUNT, reset=True) == "updated"
     assert await admin.projection_state("p") == {"n": 2}
 
     await admin.disable_projection("p")
-    assert await admin.ensure_projection("p", TENS) == "updated"
+    assert await admin.ensure_projection("p", TENS, reset=False) == "updated"
     assert (await admin.projection("p")).status == "Stopped"
     with pytest.raises(InvalidArgument, match="'p' was created with False, and an update cannot change that"):
         await admin.ensure_projection("p", COUNT, emit=True, track_emitted_streams=True)
     await admin.delete_projection("p")
     assert await admin.ensure_projection("p", TENS) == "created"
     assert await admin.projection_state("p") == {"n": 20}
+
+
+async def test_a_changed_query_needs_a_choice_and_keeps_emit(admin, conn, order):
+    await admin.ensure_projection("p", LINK, emit=True)
+    assert await admin.ensure_projection("p", LINK) == "unchanged"
+    with pytest.raises(InvalidArgument, match=r"^reset: .*reset=True .* or reset=False"):
+        await admin.ensure_projection("p", LINK + " // new")
+    assert await admin.ensure_projection("p", LINK + " // new", reset=False) == "updated"
+    await order()
+    assert await conn.last_number("seen") == 0
 
 
 @pytest.mark.parametrize("admin", ["http", pytest.param("grpc", marks=pytest.mark.long)], indirect=True)
@@ -107,8 +117,8 @@ async def test_a_query_that_fails_raises_the_servers_reason(admin, order):
     with pytest.raises(ProjectionFaulted, match=r"Event Position: orders: 0 Message: on purpose"):
         await admin.update_projection("p", COUNT.replace("s.n++", "throw new Error('on purpose')"))
     with pytest.raises(ProjectionFaulted, match="'emit' is not allowed"):
-        await admin.ensure_projection("p", LINK)
-    assert await admin.ensure_projection("p", COUNT) == "updated"
+        await admin.ensure_projection("p", LINK, reset=False)
+    assert await admin.ensure_projection("p", COUNT, reset=False) == "updated"
     assert await admin.projection_state("p") == {"n": 1}
 
 
@@ -150,7 +160,7 @@ async def test_a_server_without_projections_says_so(protocol, autojump_clock):
 @pytest.mark.parametrize("version", ["3.9.4", pytest.param("5.0", marks=pytest.mark.long)])
 async def test_old_versions_deploy_over_http(version, autojump_clock):
     async with open_node(port=None, version=version, projections=True) as node, admin_of(node, "http") as admin:
-        outcomes = [await admin.ensure_projection("p", query) for query in (COUNT, COUNT, TENS)]
+        outcomes = [await admin.ensure_projection("p", query, reset=False) for query in (COUNT, COUNT, TENS)]
         assert outcomes == ["created", "unchanged", "updated"]
 
 

@@ -118,7 +118,7 @@ async def test_the_stored_definition_decides_what_ensure_does(version, nursery, 
         answers = {"Streams/Read": answer, "Projections/Statistics": statistics, "Projections/Update": Answer()}
         server = GrpcServer(nursery, answers)
         async with open_admin(URL, connect=server.connect) as admin:
-            outcomes.append(await outcome_of(admin.ensure_projection("defined", query, emit=True)))
+            outcomes.append(await outcome_of(admin.ensure_projection("defined", query, emit=True, reset=False)))
         assert (
             "Streams/Read",
             METHODS["Streams/Read"].request.FromString(bytes.fromhex(first["wire"])),
@@ -156,7 +156,7 @@ async def test_calls_over_http(version, nursery):
     ]
     for call, index, answers, outcome in cases:
         server = WebServer(nursery, *answers)
-        async with open_admin("eventstore://admin:changeit@db", connect=server.connect) as admin:
+        async with open_admin("eventstore://admin:changeit@db?http_host=db", connect=server.connect) as admin:
             assert await outcome_of(call(admin)) == outcome
         sent = [(one.method, *parts_of(one.target), one.body.decode() or None) for one in server.requests]
         assert (lines[index]["method"], *parts_of(lines[index]["path"]), lines[index]["body"]) in sent

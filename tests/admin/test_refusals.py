@@ -39,7 +39,7 @@ from trio_extreme.net.http import Response
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
-SETTINGS = Settings(username="admin", password="hidden-word")
+SETTINGS = Settings(http_host="localhost", username="admin", password="hidden-word")
 USER = {"loginName": "jane", "fullName": "Jane", "groups": ["staff"], "disabled": False, "links": []}
 PROJECTION = {
     "name": "$streams",

@@ -140,6 +140,12 @@ def steps_of(result, *, passwords=False):
     return steps
 
 
+def without_passwords(result):
+    """Return a result without the commands for the standard users' passwords, if it lists no others."""
+    listed = r"these are not copied.*\n(  .* user reset-password .*\n|  # last, .*\n)+(?!  )"
+    return result._replace(err=re.sub(listed, "", result.err))
+
+
 def is_incomplete(result):
     """Return whether a cut-over or a restore has run to its end, and has failed because the target lacks something."""
     return result.code == 1 and re.search(r"^Error: the (cut-over|restore) is incomplete", result.err, re.MULTILINE)

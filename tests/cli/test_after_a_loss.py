@@ -1,14 +1,12 @@
-"""What a restore cannot bring back is named: listeners that are ahead of the backup, and streams that are left out."""
+"""A restore names the listeners that are ahead of the backup, and brings back a program's own `$` streams."""
 
 import json
-import re
 
 import pytest
 
 from tests.cli.exporting import numbers, wait_for_links
 from tests.cli.shell import numbered
-from tests.copying.helpers import EMITTED
-from trio_extreme import Connection, NewEvent
+from trio_extreme import Connection
 
 AHEAD = "its read model is ahead of the events"
 
@@ -116,7 +114,8 @@ def test_a_checkpoint_at_the_end_of_the_log_is_not_newer(admin, server, other, b
 def test_format_1_does_not_know_where_a_deleted_stream_ended(admin, other, backup):
     rewrite_without(backup, "format", "backup", "position")
     admin("import --restore --url", other.admin_url, backup)
-    assert admin("translate", backup, other.admin_url, "1@cart").code == 0
+    # The target's stream begins at 0 again.
+    admin("translate", backup, other.admin_url, "1@cart").assert_fails(1, "would skip new events", "store -1@cart")
     admin("translate", backup, other.admin_url, "3@order-1").assert_fails(1, AHEAD, "ends with 2@order-1")
 
 
@@ -135,44 +134,28 @@ def test_partial_is_for_a_backup(cli, server):
 # --- streams whose names begin with $
 
 
-def left_out(result):
-    assert result.code == 0, result.err
-    return sorted(re.findall(r"stream '(.*)' is left out, because its name .*`trio-extreme import`", result.err))
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("command", ["restore", "copy"])
-def test_every_run_names_each_own_stream_that_it_leaves_out(admin, server, url, command):
-    own = [f"$audit-{letter}" for letter in "abcdefghijkl"]
-    for stream in (*own, "order-1", "$deleted", "$copy-emitted"):
+def test_a_programs_own_streams_arrive_and_those_of_servers_do_not(admin, server, other, url, command):
+    of_servers = ["$policies", "$connectors/sink", "$kontext-workspaces", "$registry/schemas", "$copy-emitted"]
+    for stream in ("$audit", "$deleted", *of_servers):
         server.append(stream, *numbered(2))
-    server.call(lambda conn: conn.update_metadata(own[0], max_count=5))
+    server.call(lambda conn: conn.update_metadata("$audit", max_count=5))
     server.delete("$deleted", hard=False)
-    server.append("$invoices", NewEvent("Invoice", b"{}", EMITTED))
-    admin("group create order-1 g")
-    admin("user create jane --password-stdin", stdin="sesame")
-    wait_for_links(server, "$ce-order", 2)
+    admin("group create $audit g --start-from 1")
     backup = admin("export $all").out
     arguments = ("import --restore --url", url) if command == "restore" else ("copy --cut-over", server.admin_url, url)
     for _ in range(2):
-        assert left_out(admin(*arguments, stdin=backup)) == own
+        assert admin(*arguments, stdin=backup).code == 0
+    assert [numbers(other, stream) for stream in ("$audit", "$deleted", *of_servers)] == [[0, 1], *[[]] * 6]
+    assert other.call(lambda conn: conn.get_metadata("$audit")).max_count == 5
+    assert admin("watch $audit --group g --count 1 --format %n --url", url).out == "1"
 
 
 @pytest.mark.slow
-def test_a_stream_that_the_filter_leaves_out_is_not_named(admin, server, other):
+def test_a_filter_also_selects_among_a_programs_own_streams(admin, server, other):
     for stream in ("$audit", "$other"):
         server.append(stream, *numbered(1))
-    assert left_out(admin("copy --cut-over --filter-streams $a", server.admin_url, other.admin_url)) == ["$audit"]
-
-
-@pytest.mark.slow
-def test_plain_import_writes_what_the_restore_has_left_out(admin, server, other):
-    server.append("$audit", *numbered(2))
-    server.call(lambda conn: conn.update_metadata("$audit", max_count=5))
-    backup = admin("export $all")
-    assert left_out(admin("import --restore --url", other.admin_url, stdin=backup.out)) == ["$audit"]
-    # The manual's pattern for grep.
-    lines = [line for line in backup.lines if re.match(r'^\{"stream":"(\$\$)?\$audit",', line)]
-    assert admin("import --url", other.admin_url, stdin="\n".join(lines)).code == 0
-    assert numbers(other, "$audit") == [0, 1]
-    assert other.call(lambda conn: conn.get_metadata("$audit")).max_count == 5
+    admin("group create $other g")
+    assert admin("copy --cut-over --filter-streams $a", server.admin_url, other.admin_url).code == 0
+    assert (numbers(other, "$audit"), numbers(other, "$other")) == ([0], [])

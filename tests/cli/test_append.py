@@ -104,20 +104,27 @@ def test_empty_input_appends_nothing(cli):
         ('{"type": "x", "metadata_base64": "/"}', "metadata_base64 is not base64"),
     ],
 )
-def test_a_wrong_line_is_reported_after_earlier_ones_are_appended(cli, line, words):
+def test_a_file_with_a_wrong_line_is_not_appended_until_it_is_corrected(cli, line, words):
     result = cli("append people", stdin='{"type": "x"}\n\n' + line + '\n{"type": "y"}\n')
-    assert result.code == 1
+    result.assert_fails(1, "Error: line 3 of the input: ", words, "nothing was appended")
+    assert cli("append people", stdin='{"type": "x"}\n{"type": "y"}\n').code == 0
+    assert cli("read people --format %t").out == "xy"
+
+
+def test_a_wrong_line_of_a_pipe_is_reported_after_earlier_ones_are_appended(cli):
+    with InThread("append people") as command:
+        command.type('{"type": "x"}\n\n{}\n{"type": "y"}\n')
+        result = command.finish()
+    assert (result.code, len(result.lines)) == (1, 1)
     assert result.err.startswith("1 event appended to people\nError: line 3 of the input: ")
-    assert words in result.err
     assert "from line 3 on" in result.err
-    assert len(result.lines) == 1
     assert cli("read people --format %t").out == "x"
 
 
 def test_an_endless_line_is_refused(cli, monkeypatch):
     monkeypatch.setattr("trio_extreme.cli.shared.input.MAX_SIZE", 500_000)
     result = cli("append people", stdin='{"type": "x"}\n"' + "x" * 1_000_000)
-    assert (result.code, len(result.lines)) == (1, 1)
+    assert (result.code, result.lines) == (1, [])
     assert "line 2 of the input begins an event of more than 500,000 characters" in result.err
 
 

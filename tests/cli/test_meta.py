@@ -186,3 +186,17 @@ def test_a_terminal_shows_what_to_type(server):
     assert "one JSON object, like" in out
     assert "Ctrl-D ends" in out
     assert "max-count  - → 5" in out
+
+
+def test_replace_keeps_the_streams_own_truncation(admin):
+    admin("meta set people --truncate-before 4 --read staff")
+    admin("meta set orders --truncate-before 1 --write jane")
+    result = admin("meta set orders --replace", stdin=admin("meta get people").out)
+    assert result.json()["after"] == admin("meta get orders").json()["metadata"] == {"$tb": 1, "$acl": {"$r": "staff"}}
+    admin("meta set orders --replace", stdin='{"$tb": 4}').assert_fails(1, "has $tb 4", "--truncate-before")
+    assert admin("meta set orders --replace", stdin="{}").code == 0
+    assert admin("meta get orders").json()["metadata"] == {"$tb": 1}
+
+
+def test_max_age_needs_a_unit(cli):
+    cli("meta set payments --max-age 1").assert_fails(2, "it must have a unit")

@@ -17,7 +17,7 @@ def admin_of(node):
 
 async def deploy(node, text=None, name="p"):
     async with admin_of(node) as admin:
-        await admin.ensure_projection(name, text or query(), emit=True, watch=0)
+        await admin.ensure_projection(name, text or query(), emit=True, reset=False, watch=0)
     await node.wait_for_projections()
 
 

@@ -136,6 +136,8 @@ async def test_the_id_of_a_projection_on_a_server_is_the_number_of_its_creation(
     await servers.old.append("$projections-$all", registry)
     definition = {"query": "q", "mode": "Continuous", "enabled": True, "emitEnabled": True}
     await servers.old.append("$projections-p", NewEvent.json("$ProjectionUpdated", definition))
+    for stream in ("older", "of-p", "of-gone"):
+        await servers.old.append(f"$${stream}", NewEvent.json("$metadata", {}))
     await servers.old.append("of-p", NewEvent("A", b"", EMITTED))
     await servers.old.append("of-gone", NewEvent("A", b"", EMITTED.replace(b'"6:', b'"5:')))
     await servers.copy()

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from tests.copying.helpers import events, types
-from trio_extreme import Connection, NotMaster, Settings, find_differences, open_connection, open_copier
+from trio_extreme import Connection, CopyStopped, NotMaster, Settings, find_differences, open_connection, open_copier
 from trio_extreme.embedded import Cluster, Node, open_cluster, open_node
 
 pytestmark = [
@@ -109,29 +109,27 @@ async def test_a_follower_that_is_behind_the_copy_is_not_taken_for_another_serve
 @pytest.mark.parametrize(
     ("reaches_leader", "reason"), [(True, "has not caught up with its leader within 30 s"), (False, "cannot be asked")]
 )
-async def test_a_follower_that_is_cut_off_causes_a_notice_whose_remedy_works(version, reaches_leader, reason):
+async def test_a_follower_that_is_cut_off_stops_the_cut_over_and_the_check(version, reaches_leader, reason):
     async with open_scene(version) as scene, scene.connect_to_follower(reaches_leader=reaches_leader) as source:
         await scene.on_leader.append("orders", events(*"ABC"))
         await trio.sleep(1)
         scene.cluster.isolate(scene.follower)
         await scene.on_leader.append("orders", events(*"DEF"))
-        (notice,) = await cut_over(source, scene.other)
-        assert MAY_LACK in notice
-        assert reason in notice
-        differences, notices = await check(source, scene.other)
-        assert (differences, MAY_LACK in notices[0]) == ([], True)
+        for step in (cut_over, check):
+            with pytest.raises(CopyStopped, match=f"{MAY_LACK}.*{reason}.*with the leader as the source"):
+                await step(source, scene.other)
         assert await cut_over(scene.on_leader, scene.other) == []
         assert await types(scene.other, "orders") == "ABCDEF"
 
 
-async def test_a_cluster_without_a_leader_causes_a_notice(version):
+async def test_a_cluster_without_a_leader_stops_the_cut_over(version):
     async with open_scene(version) as scene:
         await scene.on_leader.append("orders", events(*"ABC"))
         for node in scene.cluster.replicas:
             scene.cluster.kill(node)
         await trio.sleep(20)
-        (notice,) = await cut_over(scene.on_leader, scene.other)
-        assert MAY_LACK in notice
+        with pytest.raises(CopyStopped, match=MAY_LACK):
+            await cut_over(scene.on_leader, scene.other)
 
 
 async def test_an_outage_of_the_source_delays_a_cut_over_without_a_notice(version):

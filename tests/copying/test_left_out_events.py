@@ -6,8 +6,10 @@ import pytest
 import trio
 
 from tests.copying.helpers import EAGER, consume, events, read, types
-from trio_extreme import ANY, START, Filter, NewEvent, StreamMetadata
+from trio_extreme import ANY, START, CheckpointError, Filter, NewEvent, StreamMetadata
 from trio_extreme.copying import translate_checkpoint
+from trio_extreme.copying.groups import read_groups
+from trio_extreme.copying.reading.servers import Server
 from trio_extreme.copying.writer import Writer
 
 pytestmark = pytest.mark.slow
@@ -45,10 +47,13 @@ async def test_a_checkpoint_in_the_left_out_end_of_a_deleted_stream(servers):
     assert await translate(servers, 2) == 0
 
 
-async def test_a_checkpoint_keeps_its_number_while_the_copy_is_behind(servers):
+async def test_a_checkpoint_is_rejected_while_the_copy_is_behind(servers):
     await servers.old.append("s", events("a"))
     await servers.copy(**WITHOUT_X)
     await servers.old.append("s", events(*"bc"))
+    with pytest.raises(CheckpointError, match="has no event 2, so the listener would skip new events; cut over"):
+        await translate(servers, 2)
+    await servers.cut_over(**WITHOUT_X)
     assert await translate(servers, 2) == 2
 
 
@@ -57,7 +62,7 @@ async def test_a_group_still_starts_at_a_future_event(servers, kinds):
     await servers.old.append("s", events(*kinds))
     await servers.old.create_persistent("s", "g", EAGER.replace(start_from=3))
     await servers.cut_over(**WITHOUT_X)
-    assert await translate(servers, 2) == 2
+    assert (await read_groups(Server(servers.new)))["s", "g"].stored_start == 3
     assert await servers.differences(**WITHOUT_X) == []
 
 

@@ -59,11 +59,12 @@ async def test_a_projected_stream_without_its_usual_rights_is_for_admins_only(se
     assert await servers.new.get_metadata("$ce-order") == StreamMetadata()
 
 
-async def test_an_applications_own_system_stream_has_its_rights_before_it_is_imported(servers):
+async def test_an_applications_own_system_stream_arrives_with_its_metadata(servers):
     await servers.old.append("$audit", events(*"abc"))
     await servers.old.update_metadata("$audit", acl=HR, max_count=5, truncate_before=1)
     await servers.cut_over()
-    assert await servers.new.get_metadata("$audit") == StreamMetadata(acl=HR, max_count=5)
+    assert await servers.new.get_metadata("$audit") == StreamMetadata(acl=HR, max_count=5, truncate_before=1)
+    assert await servers.new.last_number("$audit") == 2
 
 
 async def test_a_stream_of_the_server_gets_the_rights_and_keeps_its_limits(servers):

@@ -270,7 +270,7 @@ async def test_a_reset_repairs_a_rollback_to_a_release_that_does_not_reset(node,
     await place(conn, "order-1", 4)
     await place(conn, "order-2", 3)
     assert await deploy(node, admin, QUERY) == 7
-    await admin.ensure_projection("revenue", ONE_ORDER)
+    await admin.ensure_projection("revenue", ONE_ORDER, reset=False)
     assert await total_of(node, admin) == 11
     await admin.reset_projection("revenue")
     assert await total_of(node, admin) == 4

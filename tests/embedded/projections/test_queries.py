@@ -280,12 +280,12 @@ async def test_a_query_that_does_not_compile_has_no_state(node, conn, protocol, 
         if has_run:
             await admin.ensure_projection("p", on("s.n++"))
         with pytest.raises(ProjectionFaulted):
-            await admin.ensure_projection("p", "fromAll(.when")
+            await admin.ensure_projection("p", "fromAll(.when", reset=False)
         for read in (admin.projection_state, admin.projection_result):
             began = trio.current_time()
             with pytest.raises(ProjectionFaulted, match="SyntaxError"):
                 await read("p")
             # Like a server, the node keeps silent.
             assert trio.current_time() - began == pytest.approx(1, abs=0.1)
-        await admin.ensure_projection("p", on("s.n++"))
+        await admin.ensure_projection("p", on("s.n++"), reset=False)
         assert await admin.projection_state("p") == {"n": 3}
