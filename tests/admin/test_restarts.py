@@ -76,7 +76,7 @@ def listing(kind, status=None, mode="Continuous"):
 
 
 async def restart_at(server, kind):
-    async with open_admin(Settings(), connect=server.connect) as admin:
+    async with open_admin(Settings(http_host="db"), connect=server.connect) as admin:
         await restart(admin, kind)
 
 
