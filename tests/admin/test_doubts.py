@@ -26,7 +26,9 @@ RESET_PROJECTION = "Projections/Reset"
 
 @pytest.mark.parametrize("status", [408, 502, 504])
 async def test_a_change_that_timed_out_on_its_way_is_in_doubt(nursery, status):
-    async with open_admin("eventstore://db?http_host=db", connect=WebServer(nursery, Response(status)).connect) as admin:
+    async with open_admin(
+        "eventstore://db?http_host=db", connect=WebServer(nursery, Response(status)).connect
+    ) as admin:
         with pytest.raises(OutcomeUnknown, match=str(status)):
             await admin.enable_projection("p")
 

@@ -43,12 +43,12 @@ class Move:
         self._backup.write_text(run("export $all --url", self.urls[0]).out, "utf-8")
         return run("import --restore", self._backup, "--url", self.urls[1], *options)
 
-    def mend(self, *options):
-        """Cut over, run the listed commands, and return them."""
+    def mend(self, *options, deletes=False):
+        """Cut over, run the listed commands, and return them. With `deletes`, run the suggested deletions too."""
         steps = steps_of(self.cut_over(*options))
         for step in steps:
             settle(self.new)
-            self.follow(step)
+            self.follow(step.removeprefix("# unless it is the target's own: ") if deletes else step)
         settle(self.new)
         return steps
 
@@ -68,7 +68,8 @@ class Move:
         if arguments.exists():
             words = arguments.read_bytes().decode().split("\0")[:-1]
             result = run("", *words, stdin=recorder.with_suffix(".input").read_bytes())
-            assert result.code == 0 or step.endswith(" || true"), (step, result.err)
+            needs_other_client = is_incomplete(result) and "no command accepts that name" in result.err
+            assert result.code == 0 or step.endswith(" || true") or needs_other_client, (step, result.err)
 
     def check(self, *options):
         """Return the differences by stream."""

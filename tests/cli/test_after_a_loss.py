@@ -6,7 +6,7 @@ import pytest
 
 from tests.cli.exporting import numbers, wait_for_links
 from tests.cli.shell import numbered
-from trio_extreme import Connection
+from trio_extreme import Connection, NewEvent
 
 AHEAD = "its read model is ahead of the events"
 

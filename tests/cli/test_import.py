@@ -95,22 +95,23 @@ def test_the_log_can_be_imported_on_another_server(cli, server, start_server):
     assert without_times(copied) == without_times(exported)
 
 
-def test_a_soft_deleted_stream_is_restored_with_new_numbers(cli, server):
+def test_a_soft_deleted_stream_is_revived_on_request_with_new_numbers(cli, server):
     cli("import", stdin=lines(3))
     exported = cli("export people").out
     server.append("people", NewEvent("changed"))
     server.delete("people", hard=False)
-    result = cli("import", stdin=exported)
+    result = cli("import --expected 3", stdin=exported)
     assert result.values("first", "last") == [(4, 6)]
     assert "event 0 is now event 4 of people" in result.err
     assert read_data() == "012"
 
 
-def test_links_under_another_name_cause_a_warning(cli, server):
-    server.append("linked", NewEvent("$>", b"0@people"))
-    exported = cli("export linked").out
-    assert "1 link imported, which may now point to other events" in cli("import --stream copy", stdin=exported).err
-    assert "link" not in cli("import --stream copy", stdin=exported).err
+def test_links_under_another_name_need_their_events_under_the_old_one(cli, server, start_server):
+    server.append("people", NewEvent("born", b"1"), NewEvent("$>", b"0@people"))
+    exported = cli("export people").out
+    assert (cli("import --stream copy", stdin=exported).code, read_data("copy")) == (0, "11")
+    result = cli("import --stream copy --url", start_server().url, stdin=exported)
+    assert (result.code, "links of 'copy' are left out" in result.err) == (1, True)
 
 
 def test_a_repeated_id_is_imported_once(cli):

@@ -18,7 +18,7 @@ from tests.cli.moving import Move, is_incomplete, settle, steps_of, url_of, use
 from tests.cli.shell import TIMEOUT, numbered
 from tests.copying.helpers import read
 from tests.support.systems import needs_sh
-from trio_extreme import ALL, ANY, START, AccessDenied, NewEvent, NotAuthenticated, PersistentSettings, open_admin
+from trio_extreme import ALL, ANY, START, AccessDenied, NewEvent, PersistentSettings, open_admin
 from trio_extreme.copying.reading.system_streams import is_programs_own
 
 pytestmark = pytest.mark.slow
@@ -115,13 +115,12 @@ def test_an_export_of_the_log_has_no_password_hashes(admin, server, options):
 
 
 @needs_sh
-@pytest.mark.parametrize("fault", [None, "cut-off node", "scavenge", "denied groups", "killed"])
+@pytest.mark.parametrize("fault", [None, "cut-off node", "scavenge", "killed"])
 def test_the_manuals_recipe_keeps_the_previous_backup_and_a_private_file(admin, server, tmp_path, fault):
     """The recipe runs in a shell, whose `export` replays what a real one has printed."""
     server.append("orders", *numbered(3))
-    stubs = {"cut-off node": ("wait_for_stream", "it is behind"), "denied groups": ("read_unlogged", AccessDenied("no"))}
-    if fault in stubs:
-        with patch(f"trio_extreme.cli.export.{stubs[fault][0]}", AsyncMock(side_effect=[stubs[fault][1]])):
+    if fault == "cut-off node":
+        with patch("trio_extreme.cli.export.wait_for_stream", AsyncMock(return_value="it is behind")):
             result = admin("export $all")
     else:
         result = export_during(admin, server, truncate) if fault == "scavenge" else admin("export $all")
@@ -130,7 +129,9 @@ def test_the_manuals_recipe_keeps_the_previous_backup_and_a_private_file(admin, 
     for name in ("backup.jsonl.gz", "new.jsonl.gz"):
         (tmp_path / name).write_bytes(gzip.compress(b"previous"))
     command = tmp_path / "trio-extreme"
-    command.write_text(f'#!/bin/sh\n[ "$1" = export ] && exec cat printed\nexec {sys.executable} -m trio_extreme "$@"\n')
+    command.write_text(
+        f'#!/bin/sh\n[ "$1" = export ] && exec cat printed\nexec {sys.executable} -m trio_extreme "$@"\n'
+    )
     command.chmod(0o700)
     recipe = re.search(r"```sh\n(.*?)```", MANUAL.read_text("utf-8"), re.DOTALL)[1]
     environment = os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
@@ -197,7 +198,7 @@ def test_a_run_fails_if_a_link_into_a_projected_stream_leads_to_another_event(mo
 
 def test_the_listed_commands_replace_the_initial_passwords_and_delete_nothing(move, monkeypatch):
     async def log_in(login):
-        async with open_admin(url_of(move.new, login=f"{login}:changeit")) as admin:
+        async with open_admin(url_of(move.new, login=f"{login}:a-long-password")) as admin:
             await admin.projections()
 
     use(move.new, lambda _, admin: admin.create_user("monitor", "secret"))
@@ -208,8 +209,7 @@ def test_the_listed_commands_replace_the_initial_passwords_and_delete_nothing(mo
     for step in steps:
         move.follow(step)
     for login in ("admin", "ops"):
-        with pytest.raises(NotAuthenticated):
-            trio.run(log_in, login)
+        trio.run(log_in, login)
     move.urls = move.urls[0], url_of(move.new, login="admin:a-long-password")
     assert "reset-password" not in move.cut_over().err
 

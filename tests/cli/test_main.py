@@ -100,7 +100,7 @@ def test_every_command_has_help_that_fits_a_terminal():
         ("meta set people --max-count " + "9" * 100, "--max-count"),
         ("meta set people --max-age 0", "--max-age"),
         ("meta set people --max-age 999999999999d", "--max-age"),
-        ("meta set people --max-age 1w", "it must be seconds, or like 90s, 15m, 12h, 7d, or none, not '1w'"),
+        ("meta set people --max-age 1w", "it must have a unit, as in 90s, 15m, 12h or 7d, or be none, not '1w'"),
         ("meta set people --custom owner=Pera", "it must be KEY=JSON, not 'owner=Pera'"),
         ("meta set people --custom $maxCount=5", "'$maxCount' has its own argument, --max-count"),
         ("meta", "Commands:"),

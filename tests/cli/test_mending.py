@@ -29,7 +29,7 @@ def move(way, start_server, tmp_path, monkeypatch):
 
 def assert_mended(move, *streams):
     assert sorted(move.check()) == sorted(streams)
-    steps = move.mend()
+    steps = move.mend(deletes=True)
     assert (move.check(), describe(move.new)) == ({}, describe(move.old))
     return steps
 
@@ -68,9 +68,10 @@ def test_the_user_of_the_target_is_never_deleted_and_changed_last(move):
     assert describe(move.new) == describe(move.old)
 
 
-def test_a_merge_only_suggests_to_delete_what_the_target_had(move):
+@pytest.mark.parametrize("options", [(), ("--merge",)])
+def test_a_cut_over_only_suggests_to_delete_what_the_target_had(move, options):
     use(move.new, lambda _, admin: admin.create_user("own", "secret"))
-    (step,) = move.mend("--merge")
+    (step,) = move.mend(*options)
     assert step.startswith("# unless it is the target's own: trio-extreme user delete own")
 
 

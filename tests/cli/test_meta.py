@@ -97,10 +97,10 @@ def test_other_keys_are_kept(cli):
     assert cli("meta set people --remove $acl --read z").json()["after"] == {"$acl": {"$r": "z"}, "y": None}
 
 
-@pytest.mark.parametrize(("text", "seconds"), [("90", 90), ("90s", 90), ("15m", 900), ("12h", 43_200), ("7d", 604_800)])
+@pytest.mark.parametrize(("text", "seconds"), [("90s", 90), ("15m", 900), ("12h", 43_200), ("7d", 604_800)])
 def test_times_are_parsed_and_shown_with_units(cli, text, seconds):
     assert cli("meta set people --max-age", text).json()["after"] == {"$maxAge": seconds}
-    assert describe(StreamMetadata.parse(b'{"$maxAge":%d}' % seconds)) == {"max-age": text if text != "90" else "90s"}
+    assert describe(StreamMetadata.parse(b'{"$maxAge":%d}' % seconds)) == {"max-age": text}
 
 
 def test_unchanged_metadata_is_not_written(cli):

@@ -159,15 +159,15 @@ def change_and_mend(shop, move):
     if random.random() < 0.5:
         move.cut_over()
     assert_honest_check(move)
-    move.mend()
+    move.mend(deletes=True)
     if found := assert_honest_check(move):
         assert all("is stopped; the cut-over names your choices" in text for text in found.values()), found
         for stream in found:
             use(move.old, partial(shop.choose, stream.removesuffix("s")))
-        move.mend()
+        move.mend(deletes=True)
         assert assert_honest_check(move) == {}
     if random.random() < 0.3:
-        assert move.mend() == []
+        assert move.mend(deletes=True) == []
 
 
 @pytest.mark.slow

@@ -21,11 +21,11 @@ def server_options():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("grpc", [False, True])
-def test_a_stopped_or_faulted_projection_is_reported_on_standard_error(admin, server, monkeypatch, grpc):
+def test_a_stopped_or_faulted_projection_fails_after_its_value(admin, server, monkeypatch, grpc):
     def notices():
         results = {kind: run(f"projection {kind} count") for kind in ("state", "result")}
         for kind, result in results.items():
-            assert result.json() == {"name": "count", "partition": "", kind: {"n": 1}}
+            assert result.json_lines(1 if result.err else 0) == [{"name": "count", "partition": "", kind: {"n": 1}}]
         assert results["state"].err.replace("this state", "this result") == results["result"].err
         return results["state"].err
 
@@ -36,13 +36,13 @@ def test_a_stopped_or_faulted_projection_is_reported_on_standard_error(admin, se
     assert notices() == ""
     for command in ("disable", "abort"):
         assert run(f"projection {command} count").code == 0
-        assert notices() == "this state may be old: projection 'count' is stopped; `projection enable` starts it\n"
+        assert notices().startswith("Error: this state may be old: projection 'count' is stopped\nTry: ")
         assert run("projection enable count").code == 0
 
     server.append("orders", NewEvent.json("Bad", {}))
     run("projection ensure count -", stdin=QUERY).assert_fails(1, "is faulted")
-    (line,) = notices().splitlines()
-    assert line.startswith("this state may be old: projection 'count' is faulted: ")
+    line, _ = notices().splitlines()
+    assert line.startswith("Error: this state may be old: projection 'count' is faulted: ")
     assert "no [2J price" in line
 
 
@@ -55,12 +55,12 @@ async def keep_silent(*_):
 
 
 @pytest.mark.parametrize(("look_up", "reason"), [(deny, "not for you"), (keep_silent, "no answer within 0.01 s")])
-def test_an_unknown_status_does_not_fail_the_command(admin, monkeypatch, look_up, reason):
+def test_an_unknown_status_fails_the_command(admin, monkeypatch, look_up, reason):
     monkeypatch.setattr(Admin, "projection", look_up)
     monkeypatch.setattr("trio_extreme.cli.projection._STATUS_TIME", 0.01)
     result = admin("projection state $streams")
-    assert result.json()["state"] is None
-    assert result.err == f"this state may be old: the status of projection '$streams' is unknown: {reason}\n"
+    assert result.json_lines(1)[0]["state"] is None
+    assert f"this state may be old: the status of projection '$streams' is unknown: {reason}\n" in result.err
 
 
 def test_a_completed_projection_is_not_called_stopped(admin, monkeypatch):

@@ -120,27 +120,20 @@ async def test_a_number_refuses_a_missing_stream(conn):
 
 
 @pytest.mark.parametrize("expected", [ANY, NO_STREAM])
-async def test_a_soft_deleted_stream_gets_the_events_again(conn, expected):
+async def test_a_soft_deleted_stream_gets_the_events_again_only_after_its_last_number(conn, expected):
     events = numbered(5)
     await write(conn, events, expected)
     await conn.delete_stream("s", expected=ANY)
-    writer = await write(conn, events[:3], expected)
+    with pytest.raises(CommandFailed, match="is deleted") as info:
+        await write(conn, events, expected)
+    assert ("--expected 4" in info.value.hint, await read(conn)) == (True, [])
+    writer = await write(conn, events[:3], 4)
     assert (writer.written, writer.first, writer.last) == (3, 5, 7)
     assert await read(conn) == data(events[:3])
     # The second attempt finds a stream that does not begin with its first event, and ours at its beginning.
-    writer = await write(conn, events, expected)
+    writer = await write(conn, events, 4)
     assert (writer.written, writer.present) == (2, 3)
     assert await read(conn) == data(events)
-
-
-async def test_concurrent_writers_recreate_a_soft_deleted_stream(conn):
-    await conn.append("s", numbered(3, 100))
-    await conn.delete_stream("s", expected=ANY)
-    ours, theirs = numbered(4), numbered(4, 10)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(write, conn, ours)
-        nursery.start_soon(write, conn, theirs)
-    assert sorted(await read(conn)) == sorted(data([*ours, *theirs]))
 
 
 async def test_a_deletion_between_batches_is_not_an_error(conn):

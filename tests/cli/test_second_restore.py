@@ -25,10 +25,10 @@ def backup(tmp_path):
 def restore(admin, start_server, backup):
     """Return a function that restores the backup on one more server, and returns that and its gRPC address."""
 
-    def restore(**options):
+    def restore(code=0, **options):
         new = start_server(version="26.1", **options)
         url = f"esdb://admin:changeit@127.0.0.1:{new.http_port}?tls=false"
-        assert admin("import --restore --url", url, backup).code == 0
+        assert admin("import --restore --url", url, backup).code == code
         return new, url
 
     return restore
@@ -94,7 +94,7 @@ def test_every_run_names_lost_input_and_a_listener_of_an_emitted_stream(admin, s
     wait_for_links(server, "invoices", 2)
     server.delete("order-1", hard=False)
     backup.write_text(admin("export $all").out, "utf-8")
-    new, url = restore(projections=True)
+    new, url = restore(code=1, projections=True)
     again = admin("import --restore --url", url, backup)
     assert "projection 'revenue' reads stream 'order-1'" in again.err
     assert "keep its streams with --emitted" in again.err

@@ -173,9 +173,11 @@ def test_append_and_plain_import_accept_a_backup(cli):
     assert cli("import", stdin=sealed(2)).err == "2 events imported\n"
 
 
-def test_plain_import_warns_of_a_part_of_a_backup(cli):
-    result = cli("import", stdin=sealed(3).splitlines()[0])
-    assert (result.values("stream"), "is cut off" in result.err) == ([("s-0",)], True)
+def test_plain_import_accepts_a_part_of_a_backup_only_on_request(cli):
+    part = sealed(3).splitlines()[0]
+    result = cli("import", stdin=part)
+    assert (result.code, "is cut off" in result.err) == (1, True)
+    assert cli("import --partial", stdin=part).values("stream", "present") == [("s-0", 1)]
 
 
 # --- damaged backups
@@ -232,8 +234,8 @@ def test_a_later_format_is_refused(admin, command):
     admin(command, stdin=sealed(2).replace(b'"format":3', b'"format":4')).assert_fails(1, "format 4", "newer")
 
 
-def test_partial_needs_restore(cli):
-    cli("import --partial").assert_fails(2, "--partial needs --restore")
+def test_merge_needs_restore(cli):
+    cli("import --merge").assert_fails(2, "--merge needs --restore")
 
 
 def damage(backup, random):

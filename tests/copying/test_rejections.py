@@ -48,6 +48,13 @@ class Model:
         with pytest.raises(CheckpointError, match=f"{words}.*do not translate this listener again"):
             await self.translate()
 
+    async def decide(self, side):
+        """Follow the remedy for a checkpoint that may belong to either server."""
+        await self.assert_rejected("may belong to either server")
+        if side == "old":
+            await self.store_text("totals:moved", "")
+            await self.translate()
+
     async def store_text(self, name, text):
         async with self.store.hold(name):
             await self.store.store(name, text)
@@ -76,7 +83,7 @@ async def test_a_listener_that_was_rebuilt_on_the_target_keeps_its_checkpoint(se
 
 @pytest.mark.parametrize("model", ["s"], indirect=True)
 @pytest.mark.parametrize("side", ["old", "new"])
-async def test_a_lower_number_can_come_from_a_rebuild_on_either_server(servers, model, side, caplog):
+async def test_a_lower_number_can_come_from_a_rebuild_on_either_server(servers, model, side):
     await model.rebuild(getattr(servers, side))
     if side == "old":
         # This rebuild was stopped after the first letter.
@@ -84,10 +91,7 @@ async def test_a_lower_number_can_come_from_a_rebuild_on_either_server(servers, 
         await model.store_text("totals", "2@s")
     else:
         await model.listen(servers.new)
-    await model.translate()
-    assert "last ran on the target, store 2@s again" in caplog.text
-    if side == "new":
-        await model.store_text("totals", "2@s")
+    await model.decide(side)
     assert await model.listen(servers.new) == "abc"
 
 
@@ -98,7 +102,7 @@ async def test_a_listener_that_was_only_reset_is_accepted(servers, model):
 
 
 @pytest.mark.parametrize("is_rebuilt", [False, True])
-async def test_a_listener_that_has_advanced_on_the_source_is_translated(servers, model, is_rebuilt, caplog):
+async def test_a_listener_that_has_advanced_on_the_source_is_translated(servers, model, is_rebuilt):
     await servers.old.append("s", events("d"))
     if is_rebuilt:
         await model.rebuild(servers.old)
@@ -108,24 +112,18 @@ async def test_a_listener_that_has_advanced_on_the_source_is_translated(servers,
         await model.translate()
     await servers.new.append("s", events("e"))
     assert await model.listen(servers.new) == "abcde"
-    assert "is assumed" not in caplog.text
 
 
 @pytest.mark.parametrize("model", ["s"], indirect=True)
 @pytest.mark.parametrize("side", ["old", "new"])
-async def test_a_number_that_both_servers_have_is_translated_with_a_warning(servers, model, side, caplog):
+async def test_a_number_that_both_servers_have_needs_a_decision(servers, model, side):
     await servers.old.append("s", events(*"def"))
     await servers.cut_over(**WITHOUT_X)
     conn = getattr(servers, side)
     await model.rebuild(conn)
     await model.listen(conn)
-    stored = await model.store.load("totals")
     await servers.new.append("s", events(*"gh"))
-    await model.translate()
-    assert f"last ran on the target, store {stored} again" in caplog.text
-    if side == "new":
-        await model.store_text("totals", stored)
-    await model.translate()
+    await model.decide(side)
     assert await model.listen(servers.new) == "abcdefgh"
 
 

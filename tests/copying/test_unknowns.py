@@ -31,4 +31,7 @@ async def test_a_server_that_does_not_list_its_projections_is_named(version, mon
         async with open_copier(old, new) as copier:
             await copier.cut_over()
         assert await find_differences(old, new, on_notice=notices.append) == []
-    assert [text.rpartition("run on the ")[2].partition(";")[0] for text in notices] == ["source: no list", "target: no list"]
+    assert [text.rpartition("run on the ")[2].partition(";")[0] for text in notices] == [
+        "source: no list",
+        "target: no list",
+    ]
