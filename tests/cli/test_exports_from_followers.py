@@ -1,4 +1,4 @@
-"""An export from a follower has every acknowledged event, or says that it may not."""
+"""An export from a follower has every acknowledged event, or fails."""
 
 from contextlib import asynccontextmanager
 
@@ -17,7 +17,7 @@ pytestmark = [
 ]
 
 USERS = {"backup": User("secret", ("$admins",)), "shop": User("secret")}
-WARNING = "warning: the node may lack the newest events"
+BEHIND = "a node that may be behind"
 
 
 class Scene:
@@ -62,7 +62,7 @@ async def test_it_waits_for_a_follower_that_lags(grpc, login, subject):
         scene.cluster.lag(scene.follower, 1)
         await scene.append(9)
         code, events, said = await scene.export(scene.follower)
-    assert (code, events, "warning" in said) == (0, 10, False)
+    assert (code, events, BEHIND in said) == (0, 10, False)
 
 
 async def test_it_fails_at_a_follower_that_stays_behind_and_its_remedy_works(grpc, login, subject):
@@ -71,9 +71,9 @@ async def test_it_fails_at_a_follower_that_stays_behind_and_its_remedy_works(grp
         await scene.append(9)
         code, events, said = await scene.export(scene.follower, seconds=3)
         assert (code, events) == (1, 1)
-        assert f"{WARNING} of its cluster: it has not caught up" in said
+        assert f"{BEHIND}, because it has not caught up" in said
         code, events, said = await scene.export(scene.leader)
-        assert (code, events, "warning" in said) == (0, 10, False)
+        assert (code, events, BEHIND in said) == (0, 10, False)
 
 
 async def test_the_first_events_are_exported_without_the_leader(grpc, login, subject):
@@ -81,14 +81,14 @@ async def test_the_first_events_are_exported_without_the_leader(grpc, login, sub
         scene.cluster.isolate(scene.follower)
         await scene.append(9)
         code, _, said = await scene.export(scene.follower, "--count", "1", seconds=3)
-    assert (code, WARNING in said) == (0, False)
+    assert (code, BEHIND in said) == (0, False)
 
 
-async def test_it_saves_what_a_node_without_a_leader_has_and_warns(grpc, login, subject):
+async def test_it_saves_what_a_node_without_a_leader_has_and_fails(grpc, login, subject):
     async with open_scene(grpc, login, subject) as scene:
         for node in scene.cluster.nodes:
             if node is not scene.follower:
                 scene.cluster.kill(node)
         code, events, said = await scene.export(scene.follower, seconds=3)
-    assert (code, events) == (0, 1)
-    assert f"{WARNING} of its cluster: its leader cannot be asked" in said
+    assert (code, events) == (1, 1)
+    assert f"{BEHIND}, because its leader cannot be asked" in said

@@ -73,7 +73,7 @@ def test_each_event_is_printed_and_acked(admin, server):
 
 def test_a_consumer_waits_for_new_events(server, admin):
     admin("group create jobs group --start-from start")
-    with InThread("watch jobs --group group --count 2") as command:
+    with InThread("watch jobs --group group --count 2 --ack") as command:
         command.wait_for("Ctrl-C ends")
         server.append("jobs", NewEvent("first"), NewEvent("second"))
         assert command.finish().values("type") == [("first",), ("second",)]

@@ -107,12 +107,12 @@ def test_replaying_parked_events_needs_the_web_port_only_over_tcp(url):
     assert (result.code, "?http_port=" in result.err) == ((0, False) if url == GRPC else (3, True))
 
 
-def test_a_backup_says_that_it_may_not_read_the_groups_on_the_log(url):
+def test_a_backup_fails_if_it_may_not_read_the_groups_on_the_log(url):
     async def prepare(node, conn):
         async with open_admin(TCP, connect=node.connect) as admin:
             await admin.create_user("jane", "changeit")
         await conn.update_metadata(ALL, acl=Acl(read=["jane"]))
 
     result = simulate(node_with(prepare), "export $all --url", url.replace("admin", "jane"))
-    assert "may lack the checkpoints and parked events" in result.err
-    assert "may lack" not in simulate(node_with(prepare), "export $all --url", url).err
+    result.assert_fails(4, "$persistentSubscriptionConfig")
+    assert simulate(node_with(prepare), "export $all --url", url).code == 0
