@@ -1,6 +1,7 @@
 """A restore names the listeners that are ahead of the backup, and brings back a program's own `$` streams."""
 
 import json
+import re
 
 import pytest
 
