@@ -1,6 +1,7 @@
 """Moves between two nodes with the command line, and a comparison of them that does not use the check."""
 
 import os
+import re
 import shutil
 import subprocess
 from contextlib import suppress
@@ -42,12 +43,12 @@ class Move:
         self._backup.write_text(run("export $all --url", self.urls[0]).out, "utf-8")
         return run("import --restore", self._backup, "--url", self.urls[1], *options)
 
-    def mend(self, *options):
-        """Cut over, run the listed commands, and return them."""
+    def mend(self, *options, deletes=False):
+        """Cut over, run the listed commands, and return them. With `deletes`, run the suggested deletions too."""
         steps = steps_of(self.cut_over(*options))
         for step in steps:
             settle(self.new)
-            self.follow(step)
+            self.follow(step.removeprefix("# unless it is the target's own: ") if deletes else step)
         settle(self.new)
         return steps
 
@@ -67,7 +68,8 @@ class Move:
         if arguments.exists():
             words = arguments.read_bytes().decode().split("\0")[:-1]
             result = run("", *words, stdin=recorder.with_suffix(".input").read_bytes())
-            assert result.code == 0 or step.endswith(" || true"), (step, result.err)
+            needs_other_client = is_incomplete(result) and "no command accepts that name" in result.err
+            assert result.code == 0 or step.endswith(" || true") or needs_other_client, (step, result.err)
 
     def check(self, *options):
         """Return the differences by stream."""
@@ -126,6 +128,25 @@ def use(server, function):
     return trio.run(connected)
 
 
-def steps_of(result):
-    assert result.code == 0, result.err
-    return [line[2:] for line in result.err.partition("in this order:\n")[2].splitlines() if line.startswith("  ")]
+def steps_of(result, *, passwords=False):
+    """Return the listed lines of a run, which may have failed because they are still to be run.
+
+    Those for the standard users' passwords are left out by default, because they would lock a test out.
+    """
+    steps = [line[2:] for line in result.err.partition("in this order:\n")[2].splitlines() if line.startswith("  ")]
+    if not passwords:
+        steps = [step for step in steps if " user reset-password " not in step]
+        steps = steps[:-1] if steps and steps[-1].startswith("# last, because") else steps
+    assert result.code == 0 or (steps and is_incomplete(result)), result.err
+    return steps
+
+
+def without_passwords(result):
+    """Return a result without the commands for the standard users' passwords, if it lists no others."""
+    listed = r"these are not copied.*\n(  .* user reset-password .*\n|  # last, .*\n)+(?!  )"
+    return result._replace(err=re.sub(listed, "", result.err))
+
+
+def is_incomplete(result):
+    """Return whether a cut-over or a restore has run to its end, and has failed because the target lacks something."""
+    return result.code == 1 and re.search(r"^Error: the (cut-over|restore) is incomplete", result.err, re.MULTILINE)

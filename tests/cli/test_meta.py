@@ -97,10 +97,10 @@ def test_other_keys_are_kept(cli):
     assert cli("meta set people --remove $acl --read z").json()["after"] == {"$acl": {"$r": "z"}, "y": None}
 
 
-@pytest.mark.parametrize(("text", "seconds"), [("90", 90), ("90s", 90), ("15m", 900), ("12h", 43_200), ("7d", 604_800)])
+@pytest.mark.parametrize(("text", "seconds"), [("90s", 90), ("15m", 900), ("12h", 43_200), ("7d", 604_800)])
 def test_times_are_parsed_and_shown_with_units(cli, text, seconds):
     assert cli("meta set people --max-age", text).json()["after"] == {"$maxAge": seconds}
-    assert describe(StreamMetadata.parse(b'{"$maxAge":%d}' % seconds)) == {"max-age": text if text != "90" else "90s"}
+    assert describe(StreamMetadata.parse(b'{"$maxAge":%d}' % seconds)) == {"max-age": text}
 
 
 def test_unchanged_metadata_is_not_written(cli):
@@ -186,3 +186,17 @@ def test_a_terminal_shows_what_to_type(server):
     assert "one JSON object, like" in out
     assert "Ctrl-D ends" in out
     assert "max-count  - → 5" in out
+
+
+def test_replace_keeps_the_streams_own_truncation(admin):
+    admin("meta set people --truncate-before 4 --read staff")
+    admin("meta set orders --truncate-before 1 --write jane")
+    result = admin("meta set orders --replace", stdin=admin("meta get people").out)
+    assert result.json()["after"] == admin("meta get orders").json()["metadata"] == {"$tb": 1, "$acl": {"$r": "staff"}}
+    admin("meta set orders --replace", stdin='{"$tb": 4}').assert_fails(1, "has $tb 4", "--truncate-before")
+    assert admin("meta set orders --replace", stdin="{}").code == 0
+    assert admin("meta get orders").json()["metadata"] == {"$tb": 1}
+
+
+def test_max_age_needs_a_unit(cli):
+    cli("meta set payments --max-age 1").assert_fails(2, "it must have a unit")
