@@ -120,6 +120,10 @@ class Service:
         self.startup: Startup | None = None
         #: Its state once it is ready. A single node is its own master.
         self.role = State.MASTER
+        #: True for a read-only replica of a cluster.
+        self.is_read_only = False
+        #: See `Faults.start_slowly`.
+        self.start_delay = 0.0
         #: True if it keeps the order of everybody's changes, like a server that checks no rights.
         self.is_insecure = False
         #: False in a new cluster, until a master has created them.
@@ -149,7 +153,9 @@ class Service:
     @property
     def state(self) -> State:
         """The state that it reports in gossip."""
-        return self.role if self._is_ready else State.INITIALIZING
+        if not self._is_ready:
+            return State.INITIALIZING
+        return self.role.of_read_only() if self.is_read_only else self.role
 
     @property
     def is_starting(self) -> bool:
@@ -164,7 +170,8 @@ class Service:
     def load_rules(self) -> None:
         """End these denials in a moment, if the node leads or follows."""
         if self.is_starting and self.role in (State.MASTER, State.REPLICA):
-            self.store.has_rules_at = trio.current_time() + self.store.version.denies_at_start_for
+            seconds = max(self.store.version.denies_at_start_for, self.start_delay)
+            self.store.has_rules_at = trio.current_time() + seconds
 
     def _unsubscribe(self, request: Request) -> None:
         if not self.groups.unsubscribe(request):

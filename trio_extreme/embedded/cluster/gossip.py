@@ -46,6 +46,12 @@ class Member(NamedTuple):
     is_alive: bool = True
 
 
+def as_seed(member: Member, host: str, state: State) -> Member:
+    """Return the entry for a gossip seed that leads to this member, under a host that no node advertises."""
+    endpoints = member.endpoints._replace(host=host)
+    return member._replace(instance=UUID(int=0), state=state, endpoints=endpoints, last=-1, end=-1)
+
+
 def encode_gossip(members: Iterable[Member], speaker: Endpoints, version: ServerVersion) -> dict[str, Any]:
     """Return what the node at `speaker` replies."""
     encoded = [_encode_member(member, version) for member in members]
@@ -81,7 +87,7 @@ def _encode_member(member: Member, version: ServerVersion) -> dict[str, Any]:
         "nodePriority": 0,
     }
     if version.has_one_http_endpoint:
-        fields["isReadOnlyReplica"] = False
+        fields["isReadOnlyReplica"] = "ReadOnly" in member.state.name_at(version)
     if version.gossips_version:
         fields["esVersion"] = f"{version.name}.0"
     return fields

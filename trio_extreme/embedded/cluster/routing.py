@@ -73,7 +73,7 @@ class Router:
             return request.command not in ACKS
         if not peer.follows:
             reply_not_ready(request)
-        elif requires_master:
+        elif requires_master or peer.service.is_read_only:
             # A node that knows no master names itself.
             master = (peer.master or peer).node
             request.reply(Command.NOT_HANDLED, name_master(master.endpoints, master.store.version))

@@ -27,6 +27,18 @@ class State(Enum):
     MASTER = ("Master", "Leader")
     #: It was the master, and still serves the reads that require one.
     RESIGNING = ("Unknown", "ResigningLeader")
+    #: A read-only replica reports these three instead. Servers have such nodes from 20.6 on.
+    READ_ONLY_LEADERLESS = ("Unknown", "ReadOnlyLeaderless")
+    PRE_READ_ONLY = ("PreReplica", "PreReadOnlyReplica")
+    READ_ONLY = ("Clone", "ReadOnlyReplica")
+    #: The gossip lists a seed like this until the first election. It is no node.
+    SEED = ("Manager", "Manager")
+
+    def of_read_only(self) -> State:
+        """Return what a read-only replica reports in this state. It does not show whether it has caught up."""
+        if self in (State.CATCHING_UP, State.REPLICA):
+            return State.READ_ONLY
+        return State.PRE_READ_ONLY if self is State.PRE_REPLICA else State.READ_ONLY_LEADERLESS
 
     def name_at(self, version: ServerVersion) -> str:
         """Return the name that this server uses."""
