@@ -25,7 +25,7 @@ from uuid import UUID
 
 import trio
 
-from trio_extreme.embedded.cluster.gossip import Epoch, Member
+from trio_extreme.embedded.cluster.gossip import Epoch, Member, as_seed
 from trio_extreme.embedded.cluster.handover import Handover
 from trio_extreme.embedded.cluster.log_copy import LogCopy
 from trio_extreme.embedded.cluster.peer import Peer
@@ -49,8 +49,12 @@ _HIGHEST_PORT = 65_535
 class Cluster:
     """A running cluster. `open_cluster` creates it."""
 
-    def __init__(self, peers: Sequence[Peer], random: Random, failover_time: float, *, elected: bool = True) -> None:
+    def __init__(
+        self, peers: Sequence[Peer], random: Random, failover_time: float, *, elected: bool = True, seed_host: str = ""
+    ) -> None:
         self._peers = peers
+        self._voters = [peer for peer in peers if not peer.service.is_read_only]
+        self._seed_host = seed_host
         self._random = random
         self._failover_time = failover_time
         # A node's timers keep running during its faults.
@@ -62,7 +66,7 @@ class Cluster:
         self._changed = trio.lowlevel.ParkingLot()
         # The nodes that are missing, as the others last saw them.
         self._last_seen: dict[Peer, Member] = {}
-        self._quorum = len(peers) // 2 + 1
+        self._quorum = len(self._voters) // 2 + 1
         # The running timeouts: of a node that may have lost its cluster, and under None of the next appointment.
         self._timeouts: dict[Peer | None, Callable[[], None]] = {}
         for peer in peers:
@@ -70,13 +74,13 @@ class Cluster:
             peer.service.admits, peer.node.web.ask_master = router.admits, router.ask_master
             peer.service.scavenging.find_history = router.find_scavenge_history
             peer.service.scavenging.is_confirmed = peer.committer.is_confirmed
-            peer.node.members = partial(self._members, peer)
+            peer.node.members = partial(self._gossip, peer)
             peer.node.faults.watch = partial(self._update, peer)
             peer.copy.on_write = self._replicate_soon
         # The number of batches that a majority has.
         self._confirmed = len(peers[0].copy.journal)
         if elected:
-            master = random.choice(peers)
+            master = random.choice(self._voters)
             master.lead(self._next_epoch(0), self._confirmed)
             self._install(master)
             self._replicate()
@@ -174,7 +178,7 @@ class Cluster:
         Raises `InvalidArgument` if several nodes are given that are a majority. Isolate the remaining nodes instead.
         """
         island = [self._find(each) for each in dict.fromkeys((node, *others))]
-        if len(island) > 1 and len(island) >= self._quorum:
+        if len(island) > 1 and sum(peer in self._voters for peer in island) >= self._quorum:
             msg = f"others: {len(island)} of {len(self._peers)} nodes are a majority; isolate the remaining nodes"
             raise InvalidArgument(msg)
         for peer in island:
@@ -247,7 +251,7 @@ class Cluster:
                     follower.service.role = State.PRE_REPLICA
 
     def _set_timeouts(self) -> None:
-        is_majority = len(self._present()) >= self._quorum
+        is_majority = len(self._present_voters()) >= self._quorum
         self._set_timeout(None, self._appoint, on=self._master is None and is_majority)
         for peer in self._peers:
             is_deserted = peer.leads and not (peer.is_present and is_majority)
@@ -279,6 +283,9 @@ class Cluster:
     def _present(self) -> Sequence[Peer]:
         return [peer for peer in self._peers if peer.is_present]
 
+    def _present_voters(self) -> Sequence[Peer]:
+        return [peer for peer in self._voters if peer.is_present]
+
     # The steps of an election after the master has resigned
 
     def _time_out_writes(self, handover: Handover) -> None:
@@ -295,10 +302,9 @@ class Cluster:
                 peer.service.role = State.UNKNOWN
 
     def _nominate(self, handover: Handover) -> None:
-        present = self._present()
-        if len(present) >= self._quorum:
+        if len(self._present_voters()) >= self._quorum:
             handover.successor = successor = self._choose()
-            for peer in present:
+            for peer in self._present():
                 peer.master = successor
                 peer.service.role = State.PRE_MASTER if peer is successor else State.PRE_REPLICA
 
@@ -311,7 +317,7 @@ class Cluster:
 
     def _choose(self) -> Peer:
         """Return the next master: one of the nodes with the longest log."""
-        present, handover = self._present(), self._handover
+        present, handover = self._present_voters(), self._handover
         most = max(peer.copy.progress for peer in present)
         candidates = [peer for peer in present if peer.copy.progress == most]
         if handover is not None:
@@ -372,7 +378,7 @@ class Cluster:
         followers = [peer for peer in self._present() if peer is not master]
         for peer in followers:
             peer.catch_up(master)
-        if len(followers) + 1 >= self._quorum:
+        if len(self._present_voters()) >= self._quorum:
             self._confirmed = max(self._confirmed, len(master.copy.journal))
         master.committer.confirm(self._confirmed)
         for peer in followers:
@@ -383,6 +389,14 @@ class Cluster:
                 peer.show(self._confirmed)
 
     # Gossip
+
+    def _gossip(self, speaker: Peer) -> Sequence[Member]:
+        """Return the nodes, and the seeds whose addresses no node advertises."""
+        members = self._members(speaker)
+        if self._seed_host in ("", speaker.node.endpoints.host):
+            return members
+        state = State.UNKNOWN if self._epochs else State.SEED
+        return [*members, *(as_seed(member, self._seed_host, state) for member in members)]
 
     def _members(self, speaker: Peer) -> Sequence[Member]:
         """Return all nodes, as this one knows them."""
@@ -415,6 +429,8 @@ async def open_cluster(
     insecure: bool = False,
     failover_time: float = FAILOVER_TIME,
     elected: bool = True,
+    read_only_replicas: int = 0,
+    seed_host: str = "",
     now: Callable[[], float] = time.time,
     random: Random | None = None,
 ) -> AsyncIterator[Cluster]:
@@ -429,10 +445,17 @@ async def open_cluster(
     is refused, because a new cluster has no users. The logs are in memory, and a killed node keeps its own. The other
     arguments are those of `open_node`, and the end of the block does the same as there.
 
+    The last `read_only_replicas` of the nodes copy the log, but never lead, and do not count for a majority. They need
+    version 20.6 or later. With `seed_host`, the nodes know each other by that name, while they advertise `host`. The
+    gossip then lists each node a second time, under that name and without an id.
+
     Raises `OSError` if a port cannot be used, and `InvalidArgument` for an invalid argument.
     """
     if size < 1:
         raise InvalidArgument(f"size: a cluster has at least one node, not {size}")
+    if not 0 <= read_only_replicas < size or (read_only_replicas and not find_version(version).says_leader):
+        msg = f"read_only_replicas: must be from 0 to {size - 1}, and 0 before version 20.6, not {read_only_replicas!r}"
+        raise InvalidArgument(msg)
     if not 0 < failover_time < float("inf"):
         raise InvalidArgument(f"failover_time: {failover_time!r} must be a number of seconds above 0")
     for name, first in (("port", port or 0), ("http_port", http_port)):
@@ -447,5 +470,7 @@ async def open_cluster(
     genesis = LogCopy()
     Log(genesis)
     peers = [Peer(options, index, genesis, Random(random.getrandbits(64))) for index in range(size)]  # noqa: S311 - as above
+    for peer in peers[size - read_only_replicas :]:
+        peer.service.is_read_only = True
     async with running(*(peer.node for peer in peers)):
-        yield Cluster(peers, random, failover_time, elected=elected)
+        yield Cluster(peers, random, failover_time, elected=elected, seed_host=as_str(seed_host))
