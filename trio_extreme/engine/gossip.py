@@ -63,6 +63,11 @@ class Member(NamedTuple):
         """True if the node is the leader and alive. Gossip keeps the last state of dead nodes."""
         return self.is_alive and self.state in ("Master", "Leader")
 
+    @property
+    def is_read_only(self) -> bool:
+        """True for a read-only replica, with or without a leader."""
+        return self.state in ("ReadOnlyReplica", "PreReadOnlyReplica", "ReadOnlyLeaderless")
+
     def endpoint(self, *, tls: bool) -> Endpoint | None:
         """Return the endpoint for TCP, with TLS or without."""
         return self.secure if tls else self.plain

@@ -89,6 +89,11 @@ class Session(ABC):
         """Whether a proxy keeps the session open, although the server behind it does not answer."""
         return False
 
+    @property
+    def replica_gossip(self) -> Sequence[Member]:
+        """The last gossip if it shows that a read-only replica may answer the requests. Otherwise it is empty."""
+        return ()
+
     @abstractmethod
     async def greet(self, check_credentials: Callable[[], Awaitable[None]], credentials: EncodedCredentials) -> None:
         """Do what the protocol needs before requests. `check_credentials` raises `trio.TooSlowError` after silence."""

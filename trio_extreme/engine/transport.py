@@ -31,6 +31,9 @@ class Transport(Codec):
         """Return whether a filter selects an index that has become unavailable. Any thread may call it."""
         return False
 
+    def note_wait(self) -> None:
+        """Note that an attempt to connect has failed, so the next server may have just started."""
+
     @abstractmethod
     def open_session(
         self,

@@ -29,7 +29,12 @@ _VERSION = re.compile(r"([0-9]{1,4})\.([0-9]{1,4})(?:\.([0-9]{1,4}))?")
 
 async def ping(exchange: Exchange, _: Ping) -> None:
     """Read the gossip, which everybody may. Servers check the credentials of every call."""
-    exchange.session.watch.begin(await exchange.ask("Gossip/Read"))
+    watch = exchange.session.watch
+    try:
+        watch.begin(await exchange.ask("Gossip/Read"))
+    except CallFailed:
+        watch.note_failed_ping()
+        raise
 
 
 async def check_filter_support(exchange: Exchange, _: CheckFilterSupport) -> ServerTraits:

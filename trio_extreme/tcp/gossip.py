@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 from typing import Any
+from uuid import UUID
 
 from trio_extreme.engine.gossip import Member
 from trio_extreme.errors import ProtocolError
@@ -16,11 +17,14 @@ TARGET = "/gossip?format=json"
 
 _MAX_SHOWN = 40
 
+_SEED_ID = str(UUID(int=0))
+"""A server lists each gossip seed with this id, until a node advertises the same address."""
+
 
 def read_gossip(body: bytes) -> list[Member]:
     """Return the members in a document.
 
-    Raises `ProtocolError` if it is no gossip; invalid members are left out.
+    Raises `ProtocolError` if it is no gossip; invalid members and seeds are left out.
     """
     try:
         document = json.loads(body)
@@ -30,7 +34,7 @@ def read_gossip(body: bytes) -> list[Member]:
     members = document.get("members") if isinstance(document, dict) else None
     if not isinstance(members, list):
         raise ProtocolError("the answer is JSON without a list of members")
-    return [_read_member(member) for member in members if isinstance(member, dict)]
+    return [_read_member(each) for each in members if isinstance(each, dict) and each.get("instanceId") != _SEED_ID]
 
 
 def _read_member(fields: dict[str, Any]) -> Member:

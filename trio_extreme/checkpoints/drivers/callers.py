@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from contextvars import ContextVar, copy_context
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, ClassVar, Protocol
 
 import trio
@@ -40,10 +40,6 @@ class Caller(Protocol):
         """Inside `visit_handlers`, call each function with its event and `db`, until one returns STOP."""
         ...
 
-    def start_aside(self, function: Callable[[], Awaitable[None]]) -> None:
-        """Start a Trio task that can outlive this call. Closing the connection cancels it, and waits for it."""
-        ...
-
 
 current_caller: ContextVar[Any] = ContextVar("current_call")
 """The `Caller` that a Trio task works for. The asyncio and blocking APIs set it."""
@@ -59,16 +55,6 @@ def find_loop() -> asyncio.AbstractEventLoop | None:
     """Return the loop of asyncio that this task works for, if there is one."""
     caller = find_caller()
     return None if caller is None else caller.loop
-
-
-def start_aside(function: Callable[[], Awaitable[None]]) -> None:
-    """Start a task that goes on if this one is cancelled. It must end soon, raise no error, and make no visit."""
-    caller = find_caller()
-    if caller is None:
-        # A store has no nursery that outlives its calls. The end of `trio.run` cancels the task, and waits for it.
-        trio.lowlevel.spawn_system_task(function, context=copy_context())
-    else:
-        caller.start_aside(function)
 
 
 async def until_loop_runs() -> None:
