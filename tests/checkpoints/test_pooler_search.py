@@ -1,7 +1,6 @@
-"""The search for several poolers outlives a caller with a timeout, and ends with the caller's connection."""
+"""The search for several poolers ends with its caller, and the next caller continues it."""
 
 import asyncio
-import re
 import threading
 from contextlib import suppress
 from itertools import chain, cycle
@@ -16,7 +15,8 @@ from tests.checkpoints.pools import REFUSAL
 from tests.checkpoints.shop import settings, shop, start
 from tests.checkpoints.test_database_setups import Balancer, left_behind, pgbouncer, port_of
 from tests.support.postgres_relay import relaying
-from trio_extreme import CheckpointError, PostgresCheckpoints, blocking
+from trio_extreme import CheckpointError, Listener, PostgresCheckpoints, blocking, open_connection
+from trio_extreme.embedded import open_node
 
 __all__ = ["pgbouncer", "settings", "shop", "start"]
 
@@ -95,9 +95,11 @@ def test_a_timeout_of_reached_does_not_restart_the_search(*, settings, shop, dsn
             await give_up_during_search(face, watching, balancer)
             balancer.release.set()
             await until_true(face, lambda: not balancer.open)
-            assert balancer.logins == BEFORE_SEARCH + SEARCH
+            assert balancer.logins == BEFORE_SEARCH + 3
             await face.do(watching.reached(0))
             assert balancer.logins == 2 * BEFORE_SEARCH + SEARCH
+            await face.do(watching.reached(0))
+            assert balancer.logins == 3 * BEFORE_SEARCH + SEARCH
 
     face = driver.face
     shop.append(1)
@@ -109,27 +111,27 @@ def test_a_timeout_of_reached_does_not_restart_the_search(*, settings, shop, dsn
 
 
 @each_driver(STORES)
-def test_a_search_whose_caller_has_left_still_finds_shared_sessions(*, settings, shop, dsn, driver, pgbouncer, caplog):
+def test_a_listener_finds_the_shared_sessions_that_an_interrupted_search_misses(settings, shop, dsn, driver, pgbouncer):
     async def serve_requests():
         async with face.block(face.module.open_connection(settings)) as conn:
             watching = listener_of(driver, conn, store_behind(driver, balancer))
             await give_up_during_search(face, watching, balancer)
             balancer.release.set()
             await until_true(face, lambda: not balancer.open)
-            assert re.search(REFUSAL, caplog.text)
-            balancer.ports = only_the_last_login_meets_the_first()
+            balancer.ports = only_the_last_login_meets_the_first(SEARCH - 3 + SEARCH)
             with pytest.raises(CheckpointError, match=REFUSAL):
-                await face.do(watching.reached(0))
+                await face.do(watching.run())
+            assert balancer.logins == 2 * BEFORE_SEARCH + 2 * SEARCH
 
-    def only_the_last_login_meets_the_first():
-        return chain([port_of(first)], [port_of(second)] * SEARCH, cycle([port_of(first)]))
+    def only_the_last_login_meets_the_first(logins=SEARCH):
+        return chain([port_of(first)], [port_of(second)] * logins, cycle([port_of(first)]))
 
     face = driver.face
     first = pgbouncer("transaction")
     second = pgbouncer("transaction")
     with relaying(dsn, SlowBalancer(only_the_last_login_meets_the_first())) as balancer:
         face.run(serve_requests())
-    assert [left_behind(first), left_behind(second)] == [[], []]
+    assert ("advisory",) not in left_behind(second)
 
 
 @each_driver(STORES)
@@ -157,18 +159,35 @@ async def give_up_on_trio(store, balancer):
         nursery.cancel_scope.cancel()
 
 
-async def test_a_second_caller_waits_for_the_search_of_one_that_has_left(dsn, pgbouncer):
+async def test_a_listener_that_is_cancelled_while_it_starts_leaves_no_task_and_no_login(dsn, pgbouncer):
+    async def ignore(event, db):
+        pass
+
+    system_tasks = trio.lowlevel.current_root_task().child_nurseries[0].child_tasks
+    with relaying(dsn, SlowBalancer(cycle([port_of(pgbouncer("session"))]))) as balancer:
+        async with open_node() as node, open_connection(node.settings) as conn:
+            async with trio.open_nursery() as nursery:
+                store = PostgresCheckpoints(balancer.address)
+                nursery.start_soon(Listener(conn, "people", ignore, checkpoints=store).run)
+                await until(balancer.has_held.is_set)
+                nursery.cancel_scope.cancel()
+            assert trio.lowlevel.current_root_task().child_nurseries[0].child_tasks == system_tasks
+            balancer.release.set()
+            await until(lambda: not balancer.open)
+        assert balancer.logins == BEFORE_SEARCH + 3
+
+
+async def test_a_caller_that_waits_for_a_search_takes_it_over(dsn, pgbouncer):
     with relaying(dsn, SlowBalancer(cycle([port_of(pgbouncer("session"))]))) as balancer:
         store = PostgresCheckpoints(balancer.address)
-        await give_up_on_trio(store, balancer)
-        with trio.move_on_after(0.5) as second_call:
-            await store.load("people")
+        async with trio.open_nursery() as second, trio.open_nursery() as first:
+            first.start_soon(store.load, "people")
+            await until(balancer.has_held.is_set)
+            second.start_soon(store.load, "people")
+            await until(lambda: balancer.logins == 2 * BEFORE_SEARCH + 3)
+            first.cancel_scope.cancel()
         balancer.release.set()
-        assert second_call.cancelled_caught
-        await until(lambda: not balancer.open)
-        before = balancer.logins
-        assert await store.load("people") is None
-        assert balancer.logins == before + BEFORE_SEARCH <= 3 * BEFORE_SEARCH + SEARCH
+        assert balancer.logins == 2 * BEFORE_SEARCH + SEARCH
 
 
 def test_the_end_of_trio_run_ends_a_search(dsn, pgbouncer):

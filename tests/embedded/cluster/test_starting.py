@@ -117,3 +117,57 @@ async def test_a_single_node_denies_for_a_moment(down):
 async def test_23_10_serves_without_a_quorum():
     async with open_cluster(port=None, version="23.10", users=USERS) as cluster:
         assert await is_served(await restart_without_quorum(cluster))
+
+
+async def test_on_a_busy_host_it_denies_for_seconds_after_it_follows():
+    async with open_cluster(port=None, version="26.1", users=USERS) as cluster:
+        node = cluster.replicas[0]
+        node.faults.start_slowly()
+        node.faults.restart()
+        await trio.sleep(1.7)
+        assert (state_of(node), await is_served(node), await is_served(node, ADMIN)) == ("Follower", False, True)
+        await trio.sleep(0.2)
+        assert await is_served(node)
+
+
+async def test_a_read_only_replica_looks_ready_while_it_copies_the_log():
+    async with open_cluster(4, read_only_replicas=1, port=None, version="26.1", users=USERS) as cluster:
+        replica = cluster.nodes[-1]
+        cluster.lag(replica, 7)
+        replica.faults.restart()
+        await trio.sleep(6)
+        assert state_of(replica) == "ReadOnlyReplica"
+        assert replica.store.has_rules_at > trio.current_time()
+        await trio.sleep(2)
+        assert (state_of(replica), await is_served(replica)) == ("ReadOnlyReplica", True)
+
+
+async def test_read_only_replicas_neither_lead_nor_count_for_a_majority():
+    async with open_cluster(6, read_only_replicas=3, port=None, version="26.1") as cluster:
+        voters = cluster.nodes[:3]
+        for _ in range(10):
+            cluster.master.faults.restart(2)
+            await trio.sleep(3)
+            assert cluster.master in voters
+        for node in voters[:2]:
+            cluster.kill(node)
+        await trio.sleep(10)
+        assert cluster.master is None
+
+
+@pytest.mark.parametrize(("replicas", "version"), [(-1, "26.1"), (3, "26.1"), (1, "5.0")])
+async def test_impossible_read_only_replicas_are_rejected(replicas, version):
+    with pytest.raises(te.InvalidArgument, match="read_only_replicas"):
+        async with open_cluster(read_only_replicas=replicas, port=None, version=version):
+            pass
+
+
+async def test_seeds_are_managers_until_the_first_election():
+    def seeds():
+        members = cluster.nodes[0].members()
+        return [(each.state.value[1], each.endpoints.host) for each in members if each.is_alive and not each.instance.int]
+
+    async with open_cluster(port=None, version="26.1", seed_host="localhost", elected=False) as cluster:
+        assert seeds() == [("Manager", "localhost")] * 3
+        await cluster.wait_for_master()
+        assert seeds() == [("Unknown", "localhost")] * 3
