@@ -13,7 +13,8 @@ from tests.checkpoints.drivers import DRIVERS, each_driver, handlers_of, inserti
 from tests.checkpoints.models import until
 from tests.checkpoints.pools import REFUSAL
 from tests.checkpoints.shop import settings, shop, start
-from tests.checkpoints.test_database_setups import Balancer, left_behind, pgbouncer, port_of
+from tests.checkpoints.test_database_setups import Balancer, pgbouncer, port_of
+from tests.support.postgres import query
 from tests.support.postgres_relay import relaying
 from trio_extreme import CheckpointError, Listener, PostgresCheckpoints, blocking, open_connection
 from trio_extreme.embedded import open_node
@@ -131,7 +132,7 @@ def test_a_listener_finds_the_shared_sessions_that_an_interrupted_search_misses(
     second = pgbouncer("transaction")
     with relaying(dsn, SlowBalancer(only_the_last_login_meets_the_first())) as balancer:
         face.run(serve_requests())
-    assert ("advisory",) not in left_behind(second)
+    assert query(dsn, "SELECT FROM pg_locks WHERE locktype = 'advisory' AND mode = 'ExclusiveLock'") == []
 
 
 @each_driver(STORES)
@@ -177,16 +178,18 @@ async def test_a_listener_that_is_cancelled_while_it_starts_leaves_no_task_and_n
         assert balancer.logins == BEFORE_SEARCH + 3
 
 
-async def test_a_caller_that_waits_for_a_search_takes_it_over(dsn, pgbouncer):
+async def test_a_caller_that_waits_for_a_search_takes_it_over(dsn, pgbouncer, monkeypatch):
+    monkeypatch.setattr("trio_extreme.checkpoints.sql.postgres.heartbeat._PROBE_TIME", PATIENCE)
     with relaying(dsn, SlowBalancer(cycle([port_of(pgbouncer("session"))]))) as balancer:
         store = PostgresCheckpoints(balancer.address)
         async with trio.open_nursery() as second, trio.open_nursery() as first:
             first.start_soon(store.load, "people")
             await until(balancer.has_held.is_set)
             second.start_soon(store.load, "people")
-            await until(lambda: balancer.logins == 2 * BEFORE_SEARCH + 3)
+            await until(lambda: balancer.logins == 2 * BEFORE_SEARCH + 2)
             first.cancel_scope.cancel()
         balancer.release.set()
+        await until(lambda: not balancer.open)
         assert balancer.logins == 2 * BEFORE_SEARCH + SEARCH
 
 
