@@ -95,15 +95,19 @@ async def test_consumers_outlast_a_restart_of_the_replica(way):
 
 
 async def test_a_subscription_whose_next_call_is_denied_is_opened_again():
-    async with with_replica() as (cluster, replica), Network(cluster).open() as conn:
-        async with as_admin(cluster.master, cluster.connect) as admin, conn.subscribe_live("s") as events:
-            await trio.sleep(20)
-            # Behind a balancer, the next call can reach a replica that is behind the previous one.
-            replica.store.has_rules_at = trio.current_time() + 60
-            replica.faults.reset_call("Streams/Read")
-            await trio.sleep(70)
-            await admin.append("s", new_events(1))
-            assert (await anext(events)).number == 2
+    async with (
+        with_replica() as (cluster, replica),
+        Network(cluster).open() as conn,
+        as_admin(cluster.master, cluster.connect) as admin,
+        conn.subscribe_live("s") as events,
+    ):
+        await trio.sleep(20)
+        # Behind a balancer, the next call can reach a replica that is behind the previous one.
+        replica.store.has_rules_at = trio.current_time() + 60
+        replica.faults.reset_call("Streams/Read")
+        await trio.sleep(70)
+        await admin.append("s", new_events(1))
+        assert (await anext(events)).number == 2
 
 
 @pytest.mark.parametrize("outage", [0, 60], ids=["failover", "no quorum"])

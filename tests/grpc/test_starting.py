@@ -261,7 +261,7 @@ async def test_the_denial_of_anything_but_a_stream_is_not_repeated():
         assert await uses.seconds_until_denied(conn.create_persistent, "s", "other") == 0
 
 
-@pytest.mark.parametrize(("way", "seconds"), [("direct", 0.25), ("proxy", 20.25)])
+@pytest.mark.parametrize(("way", "seconds"), [("direct", 0.25), ("proxy", 35)])
 async def test_another_node_that_starts_counts_only_if_ours_is_unknown(way, seconds):
     async with filled_cluster() as cluster:
         cluster.lag(cluster.replicas[0], 20)

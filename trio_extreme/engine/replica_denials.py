@@ -114,7 +114,7 @@ async def _read_from(requests: RequestManager, credentials: EncodedCredentials, 
         probe = ReadAll(Position(LAST, LAST), 1, backwards=False, resolve_links=False, require_master=False)
     else:
         probe = ReadStream(stream, LAST, 1, backwards=True, resolve_links=False, require_master=False)
-    request = PendingRequest(probe, credentials, deadline, requests.limiter, requests.codec)
+    request = PendingRequest[Any](probe, credentials, deadline, requests.limiter, requests.codec)
     try:
         await requests.enter(request)
         with suppress(StreamNotFound, StreamDeleted):

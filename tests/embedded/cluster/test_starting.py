@@ -165,7 +165,9 @@ async def test_impossible_read_only_replicas_are_rejected(replicas, version):
 async def test_seeds_are_managers_until_the_first_election():
     def seeds():
         members = cluster.nodes[0].members()
-        return [(each.state.value[1], each.endpoints.host) for each in members if each.is_alive and not each.instance.int]
+        return [
+            (each.state.value[1], each.endpoints.host) for each in members if each.is_alive and not each.instance.int
+        ]
 
     async with open_cluster(port=None, version="26.1", seed_host="localhost", elected=False) as cluster:
         assert seeds() == [("Manager", "localhost")] * 3

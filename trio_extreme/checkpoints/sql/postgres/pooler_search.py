@@ -50,7 +50,7 @@ class PoolerSearches:
             is_complete = left == _LOGINS
             is_shared: bool | None = False
             while left and is_shared is False:
-                # A login counts when it begins, so that even a caller whose timeout always interrupts it makes progress.
+                # A login counts when it begins, so that a caller whose timeout always interrupts it makes progress.
                 left -= 1
                 self._logins_left = left
                 is_shared = await log_in()
