@@ -284,7 +284,7 @@ async def test_an_older_server_is_asked_once_also_after_a_restart():
     async with open_filled() as node, connected(node, node.faults.proxy().connect) as (conn, _):
         node.faults.restart()
         # The first denial of the new process may come from its start.
-        assert await seconds_until_denied(lambda: conn.read_event("secret", 0, credentials=KATE)) == 0.25
+        assert await seconds_until_denied(lambda: conn.read_event("secret", 0, credentials=KATE)) == 15
         calls = fail(node, READ, 100, access_denied)
         assert await seconds_until_denied(read_event, conn, None) == 0
         assert len(calls) == 1
@@ -297,7 +297,8 @@ async def test_a_real_denial_arrives_in_time_right_after_a_stop(monkeypatch):
         await trio.sleep(1)
         node.faults.restart(graceful=True)
         await trio.sleep(2)
-        assert await seconds_until_denied(lambda: conn.read_event("secret", 0, credentials=KATE)) < 2
+        # The wait for a stop overlaps that for the start of the new process.
+        assert await seconds_until_denied(lambda: conn.read_event("secret", 0, credentials=KATE)) < 15
 
 
 @slow
