@@ -10,11 +10,13 @@ import sys
 from contextlib import contextmanager
 from datetime import timedelta
 from functools import partial
+from urllib.parse import quote
 
 import pytest
 import trio
 from playwright.sync_api import expect, sync_playwright
 
+from tests.browsing.relay import relaying
 from tests.cli.shell import Server, Subprocess
 from tests.support.postgres import dsn, postgres
 from tests.support.versions import Shop, catch_up, fail_to_add
@@ -36,6 +38,7 @@ from trio_extreme.listeners.service.overview import PartitionView
 
 __all__ = ["dsn", "postgres"]
 
+OFFLINE = ["--disable-gpu", "--disable-quic", "--disable-sync"]
 MARKUP = "<img src=x onerror=alert(1)>"
 COUNT = """fromStream('orders').when({
     $init: () => ({n: 0}),
@@ -47,7 +50,8 @@ PLACED = partial(NewEvent.json, "Placed", {})
 @contextmanager
 def serving(file, port=0, http_port=0):
     """Run `trio-extreme serve`, and yield its JSON line."""
-    options = ["--port", str(port), "--http-port", str(http_port), "--persist", file, "--projections", "--json"]
+    options = ["--port", str(port), "--http-port", str(http_port), "--projections", "--json"]
+    options += ["--persist", file] if file else []
     command = [sys.executable, "-m", "trio_extreme", "serve", *options]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
         try:
@@ -66,7 +70,7 @@ def server(tmp_path):
 def browser():
     with sync_playwright() as playwright:
         # Chromium refuses to start as root otherwise. Playwright passes --no-sandbox by itself.
-        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"))
+        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=OFFLINE)
         yield browser
         browser.close()
 
@@ -157,7 +161,7 @@ def test_a_lost_server_is_reported_until_it_is_back(page, tmp_path):
 def test_a_stream_can_be_opened_at_any_number(page, server):
     append(server, "people", *[NewEvent("Born") for _ in range(300)])
     open_view(page, server, "stream?name=people")
-    page.get_by_label("events before number").fill("100")
+    page.get_by_label("jump to number").fill("99")
     page.keyboard.press("Enter")
     expect(page.locator("summary").first).to_contain_text("#99")
     expect(page.get_by_role("button", name="Unfold all")).to_have_attribute("aria-pressed", "false")
@@ -205,7 +209,7 @@ def test_a_search_that_begins_at_number_0_shows_its_event(page, server):
         route.fulfill(json=route.fetch().json() | {"next": "0"})
 
     append(server, "people", NewEvent("Born"))
-    page.route(re.compile(r"view/stream\?name=people&before=$"), add_next)
+    page.route(re.compile(r"view/stream\?name=people$"), add_next)
     open_view(page, server, "stream?name=people")
     expect(page.locator("summary")).to_have_count(1)
 
@@ -568,3 +572,324 @@ def test_each_event_of_a_chain_of_causes_shows_the_whole_chain(page, projections
         page.goto(f"{address}#/event?name=step-3&number=0")
         expect(page.locator("h1")).to_have_text("Unrelated")
         expect(page.get_by_text("Correlated events")).to_be_hidden()
+
+
+# --- lists that stay open
+
+
+@pytest.fixture
+def shown():
+    """Yield a node, and the address at which `browse` shows it to an admin."""
+    with running() as node, browsing(node.admin_url) as address:
+        yield node, address
+
+
+def born(count):
+    return [NewEvent("Born") for _ in range(count)]
+
+
+def wait_for_polls(page, count=2):
+    for _ in range(count):
+        page.wait_for_event("requestfinished", lambda request: "until=" in request.url)
+
+
+def listed_numbers(page):
+    return [int(text[1:]) for text in page.locator("summary .number").all_text_contents()]
+
+
+def enter(page, label, text):
+    page.get_by_label(label).fill(text)
+    page.keyboard.press("Enter")
+
+
+@pytest.mark.parametrize("view", ["stream?name=people", "log"])
+def test_older_events_stay_while_the_stream_is_written(page, shown, view):
+    node, address = shown
+    node.append("people", *born(5000))
+    page.goto(f"{address}#/{view}")
+    for clicks in range(1, 12):
+        page.get_by_role("button", name="Older").click()
+        expect(page.locator("summary")).to_have_count(50 + 50 * clicks)
+    wait_for_polls(page)
+    assert listed_numbers(page) == list(range(4999, 4399, -1))
+    reading = page.get_by_role("link", name="#4420", exact=True)
+    reading.scroll_into_view_if_needed()
+    # The second append has more events than one answer.
+    for count, last in (1, 5000), (120, 5120):
+        node.append("people", *born(count))
+        expect(page.locator("summary").first).to_contain_text(f"#{last}")
+        assert listed_numbers(page) == list(range(last, 4399, -1))
+    expect(reading).to_be_in_viewport()
+
+
+def test_older_events_stay_if_they_overtake_a_request_for_new_ones(page, shown):
+    node, address = shown
+    node.append("people", *born(200))
+    held = []
+    page.route(re.compile("until="), lambda route: held.append(route), times=1)  # noqa: PLW0108 - Playwright rejects built-in methods
+    with page.expect_request(re.compile("until=")):
+        page.goto(f"{address}#/stream?name=people")
+    page.get_by_role("button", name="Older").click()
+    expect(page.locator("summary")).to_have_count(100)
+    held[0].continue_()
+    wait_for_polls(page)
+    assert listed_numbers(page) == list(range(199, 99, -1))
+
+
+def test_older_streams_stay_while_others_are_written(page, shown):
+    async def write(conn):
+        for number in range(620):
+            await conn.append(f"s-{number}", born(1))
+
+    node, address = shown
+    node.call(write)
+    page.goto(address)
+    for count in (400, 600):
+        page.get_by_role("button", name="Older").click()
+        expect(page.locator(".streams li")).to_have_count(count)
+    node.append("s-300", *born(1))
+    expect(page.locator(".name").first).to_have_text("s-300")
+    expect(page.locator(".streams li")).to_have_count(600)
+
+
+def test_a_flood_of_events_does_not_replace_older_ones(page, shown):
+    node, address = shown
+    node.append("people", *born(200))
+    page.goto(f"{address}#/stream?name=people")
+    page.get_by_role("button", name="Older").click()
+    expect(page.locator("summary")).to_have_count(100)
+    node.append("people", *born(2100))
+    expect(page.get_by_text("New events are not shown")).to_be_in_viewport(timeout=30_000)
+    assert listed_numbers(page) == list(range(199, 99, -1))
+    page.get_by_role("button", name="Show the newest").click()
+    expect(page.locator("summary").first).to_contain_text("#2299")
+    expect(page.get_by_text("New events are not shown")).to_be_hidden()
+    node.append("people", *born(600))
+    expect(page.locator("summary").first).to_contain_text("#2899", timeout=30_000)
+    assert listed_numbers(page) == list(range(2899, 2849, -1))
+
+
+def test_an_open_stream_loses_the_events_that_are_removed(page, shown):
+    node, address = shown
+    node.append("people", *born(60))
+    page.goto(f"{address}#/stream?name=people")
+    expect(page.locator("summary")).to_have_count(50)
+    node.call(lambda conn: conn.update_metadata("people", truncate_before=58))
+    expect(page.locator("summary .number")).to_have_text(["#59", "#58"])
+    expect(page.get_by_role("button", name="Older")).to_be_hidden()
+    node.delete("people", hard=False)
+    expect(page.locator("main")).to_contain_text("soft-deleted")
+    expect(page.locator("summary")).to_have_count(0)
+    node.append("people", *born(1))
+    expect(page.locator("summary .number")).to_have_text(["#60"])
+    expect(page.locator("main")).not_to_contain_text("soft-deleted")
+
+
+@pytest.mark.parametrize("count", [1, 5])
+def test_a_restart_without_a_file_replaces_what_each_view_shows(browser, count):
+    views = {"stream?name=people": "summary .type", "log": "summary .type", "streams": ".type", "chart": ".legend a"}
+    with browser.new_context() as context:
+        pages = {view: context.new_page() for view in views}
+        with serving(None) as server:
+            append(server, "people", *born(3))
+            for view, page in pages.items():
+                open_view(page, server, view)
+                expect(page.locator(views[view]).first).to_have_text("Born")
+        # The pages must not see the new log while it is empty, which is the easy case.
+        context.set_offline(True)
+        with serving(None, 0, server["http_port"]) as server:
+            append(server, "people", *[NewEvent("Moved") for _ in range(count)])
+            context.set_offline(False)
+            for view, page in pages.items():
+                rows = count if "summary" in views[view] else 1
+                expect(page.locator(views[view])).to_have_text(["Moved"] * rows, timeout=10_000)
+                expect(page.get_by_role("status")).to_be_empty()
+            expect(pages["chart"].locator(".legend li")).to_have_text(f"Moved {count}")
+            expect(pages["log"].locator("#server")).to_have_text(f"127.0.0.1:{server['port']}", timeout=10_000)
+
+
+# --- what is not there
+
+
+def test_a_missing_stream_or_event_is_explained(page, shown):
+    node, address = shown
+    for stream in ("soft", "hard", "cut", "emptied"):
+        node.append(stream, *born(3))
+    node.append("links", NewEvent("$>", b"0@soft"))
+    node.delete("soft", hard=False)
+    node.delete("hard", hard=True)
+    node.call(lambda conn: conn.update_metadata("cut", truncate_before=2))
+    node.call(lambda conn: conn.update_metadata("emptied", truncate_before=3))
+    reasons = {
+        f"stream?name={MARKUP}": f"The stream '{MARKUP}' does not exist.",
+        "stream?name=soft": "'soft' was soft-deleted",
+        "stream?name=hard": "'hard' was hard-deleted",
+        "stream?name=emptied": "has no events left",
+        "stream?name=cut&type=other": "No event matches.",
+        "stream": "lacks the value 'name'",
+        "streams?name=other": "No stream has such a name.",
+        "event?name=links&number=0": "'soft' was soft-deleted",
+        "event?name=cut&number=0": "Event #0 of the stream 'cut' was truncated",
+        f"event?name={MARKUP}&number=0": f"The stream '{MARKUP}' does not exist.",
+        "event?name=cut&number=x": "number must be a whole number",
+        "event?name=cut&number=3": "has no event #3 yet",
+    }
+    for view, reason in reasons.items():
+        page.goto(f"{address}#/{view}")
+        expect(page.locator("main").get_by_text(reason)).to_be_visible()
+        expect(page.get_by_role("status")).to_be_empty()
+        assert page.locator("img").count() == 0
+    node.append("cut", NewEvent("Moved"))
+    expect(page.locator("h1")).to_have_text("Moved")
+
+
+def test_streams_are_listed_with_what_they_have(page, shown):
+    node, address = shown
+    for stream in ("whole", "capped", "cut", "hard", "soft"):
+        node.append(stream, *born(10))
+    node.delete("soft", hard=False)
+    node.call(lambda conn: conn.update_metadata("cut", truncate_before=9))
+    page.goto(address)
+    sizes = page.locator(".streams .number")
+    expect(sizes).to_have_text(["soft-deleted", "10 events", "1 event", "10 events", "10 events"])
+    node.delete("hard", hard=True)
+    node.call(lambda conn: conn.update_metadata("capped", max_count=4))
+    expect(sizes).to_have_text(["soft-deleted", "hard-deleted", "1 event", "4 events", "10 events"], timeout=10_000)
+    expect(page.locator(".streams .type").locator("visible=true")).to_have_count(3)
+
+
+# --- the header
+
+
+def test_the_error_of_a_view_is_left_with_it(page, shown):
+    node, address = shown
+    node.append("hard", *born(1))
+    node.delete("hard", hard=True)
+    page.goto(f"{address}#/stream?name=hard")
+    expect(page.locator("main")).to_contain_text("hard-deleted")
+    page.get_by_role("link", name="Projections").click()
+    expect(page.locator("main")).to_contain_text("runs no projections")
+    expect(page.locator("body")).not_to_contain_text("deleted")
+
+    page.route("**/view/log?*", lambda route: route.fulfill(status=503, json={"error": "The server does not answer."}))
+    page.get_by_role("link", name="All events").click()
+    expect(page.get_by_role("status")).to_have_text("The server does not answer.")
+    page.get_by_role("link", name="Projections").click()
+    expect(page.get_by_role("status")).to_be_empty()
+
+
+def test_a_restart_of_browse_asks_for_the_new_address(page):
+    with running() as node:
+        with browsing(node.admin_url) as address:
+            page.goto(f"{address}#/projections")
+            expect(page.locator("main")).to_contain_text("runs no projections")
+        expect(page.get_by_role("status")).to_contain_text("open the one that it prints")
+        with browsing(node.admin_url, "--port", re.search(r":(\d+)/", address)[1]) as address:
+            page.wait_for_event("response", lambda response: response.status == 403)
+            expect(page.get_by_role("status")).to_contain_text("open the one that it prints")
+            expect(page.locator("body")).not_to_contain_text("continues")
+            page.goto(f"{address}#/projections")
+            expect(page.locator("main")).to_contain_text("runs no projections")
+            expect(page.get_by_role("status")).to_be_empty()
+
+
+# --- slow links, plain users, and what people type
+
+
+@pytest.mark.parametrize("grpc", [False, True])
+def test_a_hundred_groups_are_shown_over_a_slow_link(page, grpc):
+    async def create(conn):
+        await conn.append("people", born(3))
+        for number in range(102):
+            await conn.create_persistent("people", f"group-{number}", PersistentSettings(start_from=0))
+
+    with (
+        running(version="23.10") as node,
+        relaying(node.port, round_trip=0.05) as port,
+        relaying(node.http_port, round_trip=0.05) as http_port,
+    ):
+        node.call(create)
+        over_tcp = f"eventstore://admin:changeit@127.0.0.1:{port}?http_port={http_port}"
+        with browsing(f"esdb://admin:changeit@127.0.0.1:{http_port}?tls=false" if grpc else over_tcp) as address:
+            page.goto(f"{address}#/groups")
+            expect(page.locator("tbody tr")).to_have_count(102)
+            behind = page.locator("tbody td:nth-child(4)")
+            expect(behind).to_have_text([re.compile(r"^(≤ )?3$")] * 102, timeout=60_000)
+            expect(page.get_by_role("status")).to_be_empty()
+            node.append("people", *born(1))
+            expect(behind.first).to_have_text(re.compile(r"^(≤ )?4$"), timeout=10_000)
+
+
+@pytest.mark.parametrize("projections", [False, True])
+def test_causes_are_found_whatever_the_correlation_id_contains(page, projections):
+    with running(version="5.0.11", projections=projections) as node, browsing(node.admin_url) as address:
+        for number, correlation in enumerate(["Zürich-1", 'say "hi"', "a\\b&c+d", MARKUP, 2**63 - 1]):
+            cause = NewEvent("Placed", b"{}", json.dumps({"$correlationId": correlation}).encode(), is_json=True)
+            node.append(f"order-{number}", cause)
+            metadata = {"$correlationId": correlation, "$causationId": str(cause.id).upper()}
+            node.append(f"payment-{number}", NewEvent.json("Paid", {}, metadata))
+            page.goto(f"{address}#/event?name=payment-{number}&number=0")
+            expect(page.locator(".causes li")).to_contain_text([f"order-{number} #0", f"payment-{number} #0"])
+            expect(page.locator(".causes path")).to_have_count(1)
+
+
+def test_a_user_who_may_not_read_all_opens_streams_by_name(page):
+    with running() as node, browsing(f"eventstore://kate:secret@{node.address}?http_port={node.http_port}") as address:
+        node.append("order-1", PLACED(metadata={"$correlationId": "c-1"}))
+        node.call(lambda conn: conn.set_metadata("secret", StreamMetadata(acl=Acl(read="staff"))))
+        for view, label in ("streams", "part of a name"), ("log", "part of a stream's name"):
+            page.goto(f"{address}#/{view}")
+            expect(page.locator("main")).to_contain_text("To open a stream, enter its exact name.")
+            expect(page.get_by_role("status")).to_be_empty()
+            enter(page, label, "order-1")
+            expect(page.locator("summary")).to_contain_text("Placed")
+            page.go_back()
+            expect(page.get_by_label(label)).to_be_empty()
+        texts = {
+            "event?name=order-1&number=0": "You may not read $all, so events may be missing.",
+            "stream?name=secret": "access denied",
+            "chart": "The chart cannot be shown: access denied",
+        }
+        for view, text in texts.items():
+            page.goto(f"{address}#/{view}")
+            expect(page.locator("main")).to_contain_text(text)
+            expect(page.get_by_role("status")).to_be_empty()
+
+
+def test_a_jump_leads_to_the_event_with_that_number(page, shown):
+    node, address = shown
+    node.append("people", *born(3000))
+    page.goto(f"{address}#/stream?name=people")
+    for typed, number in ("2500", 2500), ("0", 0), ("2,500", 2500), ("#17", 17), ("9000", 2999):
+        enter(page, "jump to number", typed)
+        expect(page.locator("summary .number").first).to_have_text(f"#{number}")
+    wait_for_polls(page)
+    expect(page.get_by_text("has no event #9000 yet")).to_be_visible()
+    enter(page, "jump to number", "soon")
+    expect(page.locator("main")).to_contain_text("number must be a whole number from 0, such as 2500, not 'soon'")
+
+
+def test_searches_ignore_case(page, shown):
+    node, address = shown
+    node.append("Invoice-2", NewEvent("Überwiesen"))
+    node.append("order-1", PLACED())
+    page.goto(address)
+    enter(page, "part of a name", "invoice")
+    expect(page.locator(".name")).to_have_text(["Invoice-2"])
+    for view in ("log?name=INVOICE", f"log?type={quote('über')}", f"stream?name=Invoice-2&type={quote('über')}"):
+        page.goto("about:blank")
+        page.goto(f"{address}#/{view}")
+        expect(page.locator("summary .type")).to_have_text(["Überwiesen"])
+
+
+def test_protobuf_is_shown_as_labelled_hexadecimal(page, shown):
+    node, address = shown
+    node.append("people", NewEvent("Born", b"\x08\x01\x12\x04Pera", b"\x08\x02"))
+    node.append("$$people", NewEvent("$metadata", b"\x08\x03"))
+    for view in ("event?name=people&number=0", "stream?name=people"):
+        page.goto(f"{address}#/{view}")
+        expect(page.locator("h3")).to_have_text(["Data (hexadecimal)", "Metadata (hexadecimal)"])
+        expect(page.locator("pre")).to_have_text(["08011204 50657261", "0802"])
+    page.get_by_role("link", name="Metadata and rights").click()
+    expect(page.locator("h2").last).to_have_text("As stored (hexadecimal)")
+    expect(page.locator("pre")).to_have_text("0803")

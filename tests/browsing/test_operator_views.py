@@ -1,6 +1,7 @@
 """The views of projections, and of a stream's metadata and rights."""
 
 import json
+import time
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 
@@ -22,10 +23,10 @@ KATE = {"username": "kate", "password": "secret"}
 
 
 @asynccontextmanager
-async def open_page(version="23.10", *, grpc=False, projections=True, **user):
+async def open_page(version="23.10", *, grpc=False, projections=True, now=time.time, **user):
     """Yield a node, an admin's connection and `Admin`, and the page as this user sees it."""
     users = {"kate": User("secret")}
-    async with open_node(port=None, version=version, projections=projections, users=users) as node:
+    async with open_node(port=None, version=version, projections=projections, users=users, now=now) as node:
         settings = node.settings.replace(grpc=True, port=node.http_port) if grpc else node.settings
         async with (
             open_connection(settings, connect=node.connect) as conn,
@@ -198,12 +199,12 @@ async def test_invalid_metadata_is_shown_as_it_is_stored_and_gives_no_rights(grp
         shown = await view(page, "metadata?name=a")
         assert (json.loads(shown["stored"]), rights(shown)["read"]) == (stored, (["$all"], "server"))
         assert ("$maxCount" in shown["problem"], shown["defaultsProblem"]) == (True, "no JSON object")
-        assert (await view(page, "metadata?name=b"))["stored"] == r"\xff"
+        assert (await view(page, "metadata?name=b"))["stored"] == "ff"
 
 
-@both_protocols
-async def test_the_metadata_of_a_deleted_stream_says_so(grpc, autojump_clock):
-    async with open_page(grpc=grpc, projections=False) as (_, conn, _, page):
+@every_server
+async def test_the_metadata_of_a_deleted_stream_says_so(version, grpc, autojump_clock):
+    async with open_page(version, grpc=grpc, projections=False) as (_, conn, _, page):
         for stream in ("soft", "hard"):
             await conn.append(stream, NewEvent("Born"))
             await conn.delete_stream(stream, expected=ANY, hard=stream == "hard")

@@ -139,14 +139,12 @@ async def test_groups_are_shown_with_their_backlog(conn, page, autojump_clock):
     assert (group["stream"], group["group"], group["inFlight"], group["consumers"]) == ("people", "mailers", 0, 0)
     await conn.append("people", [NewEvent("Born") for _ in range(1000)])
     await conn.create_persistent("people", "readers", PersistentSettings(start_from=0))
-    groups = (await view(page, "groups"))["groups"]
     # Servers do not say where a group without a checkpoint has begun at the end.
-    behind = {"mailers": (500, "at least"), "readers": (1003, "at most")}
-    assert {group["group"]: (group["behind"], group["bound"]) for group in groups} == behind
+    for group, behind, bound in ("mailers", 500, "at least"), ("readers", 1003, "at most"):
+        backlog = await view(page, f"backlog?stream=people&group={group}")
+        assert (backlog["behind"], backlog["bound"]) == (behind, bound)
     await conn.append("people", NewEvent("Born"))
-    assert [group["behind"] for group in (await view(page, "groups"))["groups"] if group["group"] == "readers"] == [
-        1004
-    ]
+    assert (await view(page, "backlog?stream=people&group=readers"))["behind"] == 1004
 
 
 @pytest.mark.slow
@@ -180,6 +178,7 @@ async def test_a_group_on_all_is_shown_with_its_parked_events(autojump_clock):
             await events.nak(await anext(events), action=NakAction.PARK)
         await trio.sleep(1)
         (group,) = (await view(page, "groups"))["groups"]
+        group |= await view(page, "backlog?stream=$all&group=billing")
         assert (group["stream"], group["group"], group["behind"], group["parked"]) == (ALL, "billing", None, 1)
         parked = await view(page, "stream?name=$persistentsubscription-$all::billing-parked")
         assert [event["stream"] for event in parked["events"]] == ["order-1"]
@@ -188,9 +187,9 @@ async def test_a_group_on_all_is_shown_with_its_parked_events(autojump_clock):
 @pytest.mark.parametrize(
     ("target", "status", "reason"),
     [
-        ("stream?name=people&before=x", 400, "stream: a value in the address is missing or wrong"),
-        ("event?name=people", 400, "event: a value"),
-        ("event?name=people&number=7", 502, "people"),
+        ("stream?name=people&before=x", 400, "before must be a whole number from 0, such as 2500, not 'x'"),
+        ("event?name=people", 400, "lacks the value 'number'"),
+        ("stream", 400, "lacks the value 'name'"),
         ("_search", 404, "no such page"),
         ("log?before=C:1", 400, "position must look like"),
     ],

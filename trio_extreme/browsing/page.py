@@ -19,7 +19,7 @@ from trio_extreme.admin.admin import Admin, fail_without_leader
 from trio_extreme.browsing.views import Views
 from trio_extreme.checkpoints.sql.store import SqlCheckpoints
 from trio_extreme.client.connection import Connection
-from trio_extreme.errors import TrioExtremeError
+from trio_extreme.errors import AccessDenied, InvalidArgument, TrioExtremeError
 from trio_extreme.net.http import Handler, Request, Response
 
 PATH = "/web/"
@@ -60,7 +60,7 @@ def make_page(connection: Connection, admin: Admin, store: SqlCheckpoints[Any] |
         url = urlsplit(request.target)
         folder, _, name = url.path.removeprefix(PATH).rpartition("/")
         if folder == "view" and name in _VIEWS:
-            return await _show(name, getattr(views, name), dict(parse_qsl(url.query)))
+            return await _show(getattr(views, name), dict(parse_qsl(url.query)))
         if folder or name not in _FILES:
             return _refuse(404, "there is no such page")
         return _respond(200, name.rpartition(".")[2], _FILES[name])
@@ -77,21 +77,24 @@ def _is_local(request: Request) -> bool:
     return name in LOCAL_HOSTS and request.header("origin") in (None, f"http://{host}", f"https://{host}")
 
 
-async def _show(name: str, view: Callable[[dict[str, str]], Awaitable[object]], query: dict[str, str]) -> Response:
+async def _show(view: Callable[[dict[str, str]], Awaitable[object]], query: dict[str, str]) -> Response:
     try:
         with trio.fail_after(_TIMEOUT):
             document = await view(query)
     except trio.TooSlowError:
         return _refuse(503, "The server does not answer.")
-    except (KeyError, ValueError) as error:
-        return _refuse(400, f"{name}: a value in the address is missing or wrong: {error}")
-    except TrioExtremeError as error:
+    except InvalidArgument as error:
+        return _refuse(400, str(error), cause="address")
+    except AccessDenied as error:
+        return _refuse(502, str(error), cause="denial")
+    except (TrioExtremeError, ValueError) as error:
         return _refuse(502, str(error))
     return _respond(200, "json", json.dumps(document).encode())
 
 
-def _refuse(status: int, reason: str) -> Response:
-    return _respond(status, "json", json.dumps({"error": reason}).encode())
+def _refuse(status: int, reason: str, cause: str | None = None) -> Response:
+    """Return an error. One with a `cause` concerns a single view, so the page does not put it into its header."""
+    return _respond(status, "json", json.dumps({"error": reason, "cause": cause}).encode())
 
 
 def _respond(status: int, kind: str, body: bytes) -> Response:

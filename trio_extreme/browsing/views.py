@@ -4,6 +4,12 @@ A view of events reads backwards from the end of a stream or of the log. `before
 that the page has: the view reads only events older than `before` and newer than `until`. An answer's `next` is the
 `before` of the next request, or None at the end. A search returns a partial result after `_SEARCH_TIME`, so that the
 page can show its progress and no request takes long. It first uses all events that have arrived.
+
+An answer has the checkpoint (`first`) and the `mark` of its newest event. The page sends them back as `until` and
+`mark`. If that event is gone, the answer says `isStale`, and the page starts again.
+
+No view makes a request for each row of a list, since that would time out on a slow link. The page asks for such details
+row by row, with `size` and `backlog`.
 """
 
 from __future__ import annotations
@@ -13,18 +19,17 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
-from uuid import UUID
 
 import trio
 
 from trio_extreme.admin.admin import Admin
 from trio_extreme.admin.backlog import count_backlog, needs_last_number
-from trio_extreme.browsing import listeners, metadata, projections
+from trio_extreme.browsing import events, listeners, metadata, projections, streams
+from trio_extreme.browsing.queries import optional_number, parse_number, required
 from trio_extreme.checkpoints.sql.store import SqlCheckpoints
 from trio_extreme.client.connection import Connection
-from trio_extreme.errors import AccessDenied, ConnectionClosed, StreamDeleted, StreamNotFound
-from trio_extreme.model.events import LINK_TYPE, Event, RecordedEvent
-from trio_extreme.model.groups import GroupDetails
+from trio_extreme.errors import AccessDenied, ConnectionClosed, EventNotFound, StreamDeleted, StreamNotFound
+from trio_extreme.model.events import LINK_TYPE, Event
 from trio_extreme.model.notices import Connected
 from trio_extreme.model.values import ALL, END, MAX_NUMBER, Position
 from trio_extreme.reading.readers import LogReader, StreamReader
@@ -36,8 +41,6 @@ _ROWS = 50
 """Events in one answer."""
 _STREAMS = 200
 """Streams or groups in one answer."""
-_SHOWN_DATA = 64 * 1024
-"""Bytes of an event's data in a list. The page of the event shows all."""
 
 
 @dataclass(frozen=True)
@@ -58,39 +61,43 @@ class Views:
 
     async def streams(self, query: Mapping[str, str]) -> dict[str, Any]:
         """Return the streams that were written last, with their last event. `name` is a part of their names."""
-        part, with_system = query.get("name", ""), "system" in query
+        part, with_system = query.get("name", "").casefold(), "system" in query
         found: dict[str, Event] = {}
 
         def visit(event: Event) -> bool:
             # A listener parks events as links, in a stream that the user has named.
             is_users = event.type == LINK_TYPE and not event.stream.startswith("$")
-            if part in event.stream and (with_system or is_users or not _is_system(event)):
+            if part in event.stream.casefold() and (with_system or is_users or not _is_system(event)):
                 found.setdefault(event.stream, event)
             return len(found) < _STREAMS
 
         answer = await self._search(query, visit)
-        return {"streams": [_describe(event, 0) for event in found.values()], **answer}
+        return {"streams": [events.describe(event, 0) for event in found.values()], **answer}
+
+    async def size(self, query: Mapping[str, str]) -> dict[str, Any]:
+        """Return how many events the stream `name` has, or how it was deleted."""
+        return await streams.measure(self._connection, required(query, "name"))
 
     async def log(self, query: Mapping[str, str]) -> dict[str, Any]:
         """Return events of all streams. `name`, `type` and `correlation` filter them.
 
         An event without a correlation id gives its own id to those that it causes. The search ends at that event.
         """
-        stream, kind, with_system = query.get("name", ""), query.get("type", ""), "system" in query
-        correlation = query.get("correlation", "").encode()
+        stream, kind = query.get("name", "").casefold(), query.get("type", "").casefold()
+        correlation, with_system = query.get("correlation", ""), "system" in query
         found: list[dict[str, Any]] = []
-        root, has_root = _id_bytes(query.get("correlation", "")), False
+        root, has_root = events.id_bytes(correlation), False
 
         def visit(event: Event) -> bool:
             nonlocal has_root
             has_root = event.id_bytes == root
             if has_root or (
                 (with_system or not _is_system(event))
-                and stream in event.stream
-                and kind in event.type
-                and correlation in event.metadata
+                and stream in event.stream.casefold()
+                and kind in event.type.casefold()
+                and (not correlation or events.find_id(event, "correlationId") == correlation)
             ):
-                found.append(_describe(event))
+                found.append(events.describe(event))
             return len(found) < _ROWS and not has_root
 
         answer = await self._search(query, visit)
@@ -98,7 +105,7 @@ class Views:
 
     async def rates(self, query: Mapping[str, str]) -> dict[str, Any]:
         """Count events by minute and type, back to the minute `since`."""
-        since = int(query.get("since", "0"))
+        since = optional_number(query, "since") or 0
         counts: dict[int, Counter[str]] = {}
         since_is_reached = False
 
@@ -116,71 +123,87 @@ class Views:
         return {"minutes": counts, **answer}
 
     async def stream(self, query: Mapping[str, str]) -> dict[str, Any]:
-        """Return events of the stream `name`, with links resolved. `type` filters them."""
-        kind, until = query.get("type", ""), int(query.get("until", "-1"))
-        before = int(query.get("before", MAX_NUMBER))
+        """Return events of the stream `name`, with links resolved. `type` filters them, and `number` is the newest.
+
+        `reason` says why there are no events, or none with that number. Given the `oldest` number that the page shows,
+        the answer has the oldest that is left.
+        """
+        stream, kind = required(query, "name"), query.get("type", "").casefold()
+        number, before, until = (optional_number(query, key) for key in ("number", "before", "until"))
         if before == 0:
             return {"events": [], "next": None}
-        start = END if before == MAX_NUMBER else before - 1
-        reader = self._connection.read_stream(query["name"], start=start, backwards=True, page_size=_PAGE_SIZE)
+        start = number if before is None else before - 1
+        reader = self._connection.read_stream(stream, start=start, backwards=True, page_size=_PAGE_SIZE)
         found: list[dict[str, Any]] = []
 
         def visit(event: Event) -> bool:
-            if kind in event.type:
-                found.append(_describe(event))
+            if kind in event.type.casefold():
+                found.append(events.describe(event))
             return len(found) < _ROWS
 
         try:
-            first, last = await _walk(reader, until, visit)
-        except StreamNotFound:
-            return {"events": [], "next": None, "missing": True}
+            walk = await _walk(reader, until, query.get("mark"), visit)
+        except (StreamNotFound, StreamDeleted):
+            walk = _Walk(is_stale=until is not None)
         # No event is older than number 0.
-        return _progress(first, last or None, last or 0) | {"events": found}
+        answer = _progress(walk, walk.last or None, walk.last or 0) | {"events": found}
+        newest = until if walk.first is None else walk.first.checkpoint
+        if before is None and (newest is None or number not in (None, newest)):
+            answer["reason"] = await streams.explain_absence(self._connection, stream, number)
+        if not walk.is_stale and (shown := optional_number(query, "oldest")) is not None:
+            answer["oldest"] = _as_text(await streams.find_oldest(self._connection, stream, shown))
+        return answer
 
     async def event(self, query: Mapping[str, str]) -> dict[str, Any]:
-        """Return all of the event `number` of the stream `name`, the link if it is one, and its neighbours' numbers."""
-        stream, number = query["name"], int(query["number"])
-        event = await self._connection.read_event(stream, number)
-        earlier = await self._find_number(stream, number - 1, backwards=True)
-        later = await self._find_number(stream, number + 1, backwards=False)
-        return _describe(event, None) | {"earlier": earlier, "later": later}
+        """Return all of the event `number` of the stream `name`, the link if it is one, and its neighbours' numbers.
 
-    async def _find_number(self, stream: str, start: int, *, backwards: bool) -> str | None:
-        """Return the number of the first event that can be read from `start` on, or None if there is none."""
-        if start < 0:
-            return None
-        reader = self._connection.read_stream(stream, start=start, backwards=backwards, count=1, resolve_links=False)
-        numbers = [str(event.number) async for event in reader]
-        return numbers[0] if numbers else None
+        For an event that is gone, there is only a `reason`. For a link to such an event, the `reason` is added.
+        """
+        connection = self._connection
+        stream, number = required(query, "name"), parse_number("number", required(query, "number"))
+        event = None
+        # The log lists tombstones, but no read accepts their number.
+        if number != MAX_NUMBER:
+            with suppress(EventNotFound, StreamNotFound, StreamDeleted):
+                event = await connection.read_event(stream, number)
+        if event is None:
+            return {"reason": await streams.explain_absence(connection, stream, number)}
+        answer = events.describe(event, None) | {
+            "earlier": _as_text(await streams.find_number(connection, stream, number - 1, backwards=True)),
+            "later": _as_text(await streams.find_number(connection, stream, number + 1, backwards=False)),
+        }
+        if not event.resolved:
+            answer["reason"] = await streams.explain_dead_link(connection, event.data)
+        return answer
 
     async def groups(self, _: Mapping[str, str]) -> dict[str, Any]:
-        """Return the first groups, with their backlog, which costs requests for each. `more` counts the others."""
+        """Return the first groups. `more` counts the others."""
         summaries = await self._admin.groups()
-        groups = []
-        for summary in summaries[:_STREAMS]:
-            details = await self._admin.group(summary.stream, summary.group)
-            groups.append(
-                {
-                    "stream": summary.stream,
-                    "group": summary.group,
-                    "status": summary.status,
-                    "consumers": summary.consumers,
-                    "inFlight": summary.in_flight,
-                    **await self._count_unhandled(details),
-                    "parked": details.parked,
-                }
-            )
+        groups = [
+            {
+                "stream": summary.stream,
+                "group": summary.group,
+                "status": summary.status,
+                "consumers": summary.consumers,
+                "inFlight": summary.in_flight,
+            }
+            for summary in summaries[:_STREAMS]
+        ]
         return {"groups": groups, "more": len(summaries) - len(groups)}
 
-    async def _count_unhandled(self, details: GroupDetails) -> dict[str, Any]:
-        """Return how many events a group has still to handle, or None in `$all`, where they have no numbers."""
+    async def backlog(self, query: Mapping[str, str]) -> dict[str, Any]:
+        """Return how many events the `group` of a `stream` has parked, and by how many it is `behind`.
+
+        `behind` is None in `$all`, where events have no numbers.
+        """
+        details = await self._admin.group(required(query, "stream"), required(query, "group"))
         summary, last = details.summary, None
         if needs_last_number(details):
             with suppress(AccessDenied, StreamDeleted):
                 last = await self._connection.last_number(summary.stream)
         waiting, bound = count_backlog(details, last)
         behind = None if summary.stream == ALL else waiting + details.retrying + summary.in_flight
-        return {"behind": behind, "bound": bound}
+        return {"behind": behind, "bound": bound, "parked": details.parked}
 
     async def listeners(self, _: Mapping[str, str]) -> dict[str, Any]:
         """Return the listeners of the store, and their failed events."""
@@ -188,7 +211,7 @@ class Views:
 
     async def metadata(self, query: Mapping[str, str]) -> dict[str, Any]:
         """Return the limits and rights of the stream `name`."""
-        return await metadata.describe(self._connection, query["name"])
+        return await metadata.describe(self._connection, required(query, "name"))
 
     async def faults(self, _: Mapping[str, str]) -> dict[str, Any]:
         """Return the names of the faulted projections."""
@@ -200,31 +223,44 @@ class Views:
 
     async def projection(self, query: Mapping[str, str]) -> dict[str, Any]:
         """Return the status and lag of the projection `name`."""
-        (described,) = await projections.describe(self._connection, [await self._admin.projection(query["name"])])
+        (described,) = await projections.describe(
+            self._connection, [await self._admin.projection(required(query, "name"))]
+        )
         return described
 
     async def query(self, query: Mapping[str, str]) -> dict[str, Any]:
         """Return the query of the projection `name`."""
-        return await projections.read_query(self._admin, query["name"])
+        return await projections.read_query(self._admin, required(query, "name"))
 
     async def state(self, query: Mapping[str, str]) -> dict[str, Any]:
         """Return the state of the projection `name`, or of its `partition`."""
-        return await projections.read_state(self._admin, query["name"], query.get("partition", ""))
+        return await projections.read_state(self._admin, required(query, "name"), query.get("partition", ""))
 
     async def _search(self, query: Mapping[str, str], visit: Callable[[Event], bool]) -> dict[str, Any]:
         """Call `visit` with events of the log until it returns False, and return the progress."""
         before = Position.parse(query["before"]) if query.get("before") else END
         until = Position.parse(query["until"]) if query.get("until") else None
         reader = self._connection.read_all(start=before, backwards=True, page_size=_PAGE_SIZE)
-        first, last = await _walk(reader, until, visit)
-        return _progress(first, last, 0 if last is None else last.commit)
+        walk = await _walk(reader, until, query.get("mark"), visit)
+        return _progress(walk, walk.last, 0 if walk.last is None else walk.last.commit)
 
 
-async def _walk(reader: StreamReader | LogReader, until: Any, visit: Callable[[Event], bool]) -> tuple[Any, Any]:
-    """Call `visit` with the events newer than the checkpoint `until`, until it returns False or the time is over.
+@dataclass(frozen=True)
+class _Walk:
+    """How far a backward read has come."""
 
-    Return the checkpoints of the first and the last of them. The last is None if no event is left.
-    """
+    #: The newest event that was visited.
+    first: Event | None = None
+    #: The checkpoint of the oldest one, or None if no event is left.
+    last: Any = None
+    #: True if the event at `until` is gone, or is another than the page has.
+    is_stale: bool = False
+
+
+async def _walk(
+    reader: StreamReader | LogReader, until: Any, mark: str | None, visit: Callable[[Event], bool]
+) -> _Walk:
+    """Call `visit` with the events newer than the checkpoint `until`, until it returns False or the time is over."""
     deadline = trio.current_time() + _SEARCH_TIME
     first = None
     async for page in reader.pages():
@@ -232,62 +268,29 @@ async def _walk(reader: StreamReader | LogReader, until: Any, visit: Callable[[E
         is_first_page = first is None
         for event in page:
             if until is not None and event.checkpoint <= until:
-                return first, None
-            first = event.checkpoint if first is None else first
+                return _Walk(first, is_stale=events.mark(event) != mark)
+            first = event if first is None else first
             if not visit(event):
-                return first, event.checkpoint
+                return _Walk(first, event.checkpoint)
         if not is_first_page and trio.current_time() > deadline:
-            return first, page[-1].checkpoint
-    return first, None
-
-
-def _id_bytes(text: str) -> bytes | None:
-    try:
-        return UUID(text).bytes_le
-    except ValueError:
-        return None
+            return _Walk(first, page[-1].checkpoint)
+    return _Walk(first, is_stale=until is not None)
 
 
 def _is_system(event: Event) -> bool:
     return event.is_system or event.stream.startswith("$")
 
 
-def _progress(first: object, next: object, left: int) -> dict[str, Any]:
-    """Return the progress of a search: the newest checkpoint it saw, where to continue, and how much is left."""
-    return {"first": None if first is None else str(first), "next": None if next is None else str(next), "left": left}
-
-
-def _describe(event: Event, most: int | None = _SHOWN_DATA) -> dict[str, Any]:
-    """Return an event as JSON. Numbers are texts, since JavaScript has no integers beyond 2**53."""
-    link = event.link
+def _progress(walk: _Walk, next: object, left: int) -> dict[str, Any]:
+    """Return the progress of a search: the newest event it saw, where to continue, and how much is left."""
     return {
-        **_describe_record(event, most),
-        "at": str(event.position or event.checkpoint),
-        "resolved": event.resolved,
-        "link": link and _describe_record(link, most),
+        "first": walk.first and str(walk.first.checkpoint),
+        "mark": walk.first and events.mark(walk.first),
+        "next": _as_text(next),
+        "left": left,
+        "isStale": walk.is_stale,
     }
 
 
-def _describe_record(event: RecordedEvent, most: int | None) -> dict[str, Any]:
-    return {
-        "stream": event.stream,
-        "number": str(event.number),
-        "type": event.type,
-        "id": str(event.id),
-        "created": event.created.isoformat(),
-        "size": len(event.data),
-        "data": _as_text(event.data[:most]),
-        "metadata": _as_text(event.metadata[:most]),
-        "isDataCut": most is not None and len(event.data) > most,
-        "isMetadataCut": most is not None and len(event.metadata) > most,
-    }
-
-
-def _as_text(data: bytes) -> str:
-    """Return text as it is, and other bytes in hexadecimal."""
-    try:
-        return data.decode()
-    except UnicodeDecodeError as error:
-        # A text may have been cut within a character.
-        is_cut = len(data) == _SHOWN_DATA and error.start > len(data) - 4
-        return data[: error.start].decode() if is_cut else data.hex(" ", 4)
+def _as_text(checkpoint: object) -> str | None:
+    return None if checkpoint is None else str(checkpoint)

@@ -1,5 +1,6 @@
 // Events per minute in the last hour, by type.
-import { address, colour, load, make, repeat } from "./tools.js";
+import { newestOf } from "./feed.js";
+import { address, colour, load, make, note, repeat, say } from "./tools.js";
 
 const MINUTES = 60;
 const WIDTH = 12;
@@ -9,17 +10,25 @@ export async function showChart(main, query, signal) {
   const counts = new Map();
   const picture = make("div", { class: "chart" });
   const legend = make("ul", { class: "legend" });
-  let first = "";
-  const counting = make("p", { class: "empty" }, "Still counting…");
-  main.append(make("h1", {}, "Events per minute"), picture, legend, counting);
+  const remark = note("Still counting…");
+  main.append(make("h1", {}, "Events per minute"), picture, legend, remark);
+  // The event up to which all are counted.
+  let newest = null;
 
-  async function count(place) {
+  async function count() {
+    const until = newest;
+    let head = null;
     let next = "";
+    if (until === null) counts.clear();
     do {
       const since = Math.floor(Date.now() / 60000) - MINUTES + 1;
-      const answer = await load("rates", { since, ...place, before: next }, signal);
+      const answer = await load("rates", { since, ...until, before: next }, signal);
       if (answer === null) return;
-      if (!next) first = answer.first ?? first;
+      // If this count does not reach its end, the next one begins from nothing.
+      newest = null;
+      if (answer.error) return say(remark, `The chart cannot be shown: ${answer.error}`);
+      if (answer.isStale) return count();
+      head ??= answer;
       next = answer.next;
       for (const [minute, types] of Object.entries(answer.minutes)) {
         const known = counts.get(Number(minute)) ?? new Map();
@@ -29,11 +38,12 @@ export async function showChart(main, query, signal) {
       for (const minute of counts.keys()) if (minute < since) counts.delete(minute);
       draw(picture, legend, counts, since);
     } while (next);
+    newest = newestOf(head) ?? until;
+    say(remark, null);
   }
 
-  await count({});
-  counting.remove();
-  await repeat(2, signal, () => count({ until: first }));
+  await count();
+  await repeat(2, signal, count);
 }
 
 function draw(picture, legend, counts, since) {

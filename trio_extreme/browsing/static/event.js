@@ -1,16 +1,15 @@
 // Everything about one event, and the others of its correlation.
-import { parse, showContent } from "./events.js";
+import { showContent } from "./events.js";
 import { shareSearched } from "./feed.js";
-import { address, ask, colour, facts, load, make, note, time } from "./tools.js";
+import { address, ask, colour, facts, load, make, note, say, sleep, time } from "./tools.js";
 
 const STEP = 28;
 const INDENT = 18;
 const MOST = 500;
 
 export async function showEvent(main, query, signal) {
-  const name = query.get("name");
-  const number = BigInt(query.get("number"));
-  const event = await load("event", { name, number }, signal);
+  const name = query.get("name") ?? "";
+  const event = await waitForEvent(main, name, query.get("number") ?? "", signal);
   if (event === null) return;
   const values = {
     Stream: make("a", { href: address("stream", { name: event.stream }) }, event.stream),
@@ -20,11 +19,13 @@ export async function showEvent(main, query, signal) {
     Size: `${event.size.toLocaleString()} bytes`,
   };
   if (event.link) {
-    values["Linked from"] = make("a", { href: address("stream", { name, before: String(number + 1n) }) }, `${name} #${number}`);
-    values.Event = make("a", { href: address("event", { name: event.stream, number: event.number }) },
-      event.resolved ? `${event.stream} #${event.number}` : "gone");
+    const { number } = event.link;
+    values["Linked from"] = make("a", { href: address("stream", { name, number }) }, `${name} #${number}`);
+    values.Event = event.resolved
+      ? make("a", { href: address("event", { name: event.stream, number: event.number }) }, `${event.stream} #${event.number}`)
+      : make("em", {}, event.reason);
   }
-  main.append(
+  main.replaceChildren(
     make("h1", { class: "type", "--colour": colour(event.type) }, event.type),
     make("p", { class: "steps" },
       event.earlier && make("a", { href: address("event", { name, number: event.earlier }) }, "← earlier"),
@@ -32,12 +33,22 @@ export async function showEvent(main, query, signal) {
     facts(values),
     showContent(event));
   // An event without a correlation id gives its own id to the events that it causes.
-  await showCorrelated(main, event, correlationOf(event) ?? event.id, signal);
+  await showCorrelated(main, event, event.correlation ?? event.id, signal);
 }
 
-function correlationOf(event) {
-  const correlation = parse(event.metadata)?.$correlationId;
-  return ["string", "number"].includes(typeof correlation) ? String(correlation) : undefined;
+/** Return an event as soon as it can be read, and show the reason until then. Returns null if the view is left. */
+async function waitForEvent(main, name, number, signal) {
+  const reason = note();
+  const heading = make("h1", { hidden: true }, make("a", { href: address("stream", { name }) }, name), ` #${number}`);
+  main.append(heading, reason);
+  while (!signal.aborted) {
+    const answer = await load("event", { name, number }, signal);
+    if (answer?.id) return answer;
+    heading.hidden = false;
+    say(reason, answer?.error ?? answer?.reason);
+    await sleep(2);
+  }
+  return null;
 }
 
 async function showCorrelated(main, event, correlation, signal) {
@@ -46,29 +57,27 @@ async function showCorrelated(main, event, correlation, signal) {
   const gap = note();
   gap.hidden = true;
   // Most events without a correlation id have caused nothing, and a failed search for them is no news.
-  const isGuess = correlationOf(event) === undefined;
+  const isGuess = event.correlation === null;
   const section = make("div", { hidden: isGuess }, make("h2", {}, "Correlated events"), gap, place, progress);
   main.append(section);
   const found = new Map([[event.id, event]]);
 
-  function reportGap(text) {
-    gap.textContent = text;
-    gap.hidden = false;
-  }
-
-  /** Add the events of a view, and return whether its stream exists. */
+  /** Add the events of a view, and return false if another view must be searched instead. */
   async function search(view, wanted) {
     let next = "";
     let first;
+    say(gap, null);
     while (next !== null && found.size < MOST) {
-      const answer = await (isGuess ? ask : load)(view, { ...wanted, before: next }, signal);
-      if (answer === null || answer.error || signal.aborted) {
-        reportGap("The search has failed, so events may be missing.");
-        return true;
+      const answer = await ask(view, { ...wanted, before: next }, signal);
+      if (answer.error) {
+        say(gap, answer.cause === "denial"
+          ? `You may not read ${wanted.name ?? "$all"}, so events may be missing.`
+          : "The search has failed, so events may be missing.");
+        return answer.cause !== "denial";
       }
-      if (answer.missing) return false;
+      if (answer.reason) return false;
       for (const other of answer.events) {
-        if (correlationOf(other) === correlation || other.id === correlation) found.set(other.id, other);
+        if (view === "log" || other.correlation === correlation) found.set(other.id, other);
       }
       first ??= answer.first;
       next = answer.next;
@@ -76,13 +85,15 @@ async function showCorrelated(main, event, correlation, signal) {
       place.replaceChildren(draw([...found.values()], event.id));
       section.hidden = isGuess && found.size === 1;
     }
-    if (next !== null) reportGap(`The search has stopped after ${found.size} events, so older ones may be missing.`);
+    if (next !== null) say(gap, `The search has stopped after ${found.size} events, so older ones may be missing.`);
     return true;
   }
 
   // The standard projection $by_correlation_id links them, except for the first cause. Only the log has all.
   const hasLinks = await search("stream", { name: `$bc-${correlation}` });
-  const lacksRoot = !found.has(correlation) && [...found.values()].some((other) => parse(other.metadata)?.$causationId === correlation);
+  // Event ids are in lower case here, but other clients may write them in upper case.
+  const root = correlation.toLowerCase();
+  const lacksRoot = !found.has(root) && [...found.values()].some((other) => other.cause?.toLowerCase() === root);
   if (!hasLinks || lacksRoot) await search("log", { correlation });
   progress.remove();
 }
@@ -93,7 +104,7 @@ function draw(events, current) {
   const rows = new Map(events.map((event, row) => [event.id, { event, row, depth: 0 }]));
   const marks = [];
   for (const item of rows.values()) {
-    const cause = rows.get(parse(item.event.metadata)?.$causationId);
+    const cause = rows.get(item.event.cause?.toLowerCase());
     const y = (item.row + 0.5) * STEP;
     if (cause && cause.row < item.row) {
       item.depth = cause.depth + 1;

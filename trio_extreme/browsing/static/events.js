@@ -1,5 +1,5 @@
 // The events of a stream, or of all.
-import { follow } from "./feed.js";
+import { follow, openInstead } from "./feed.js";
 import { address, colour, filters, layOut, make, time } from "./tools.js";
 
 const UNFOLDED = "unfolded";
@@ -13,7 +13,7 @@ export function showStream(main, query, signal) {
   const name = query.get("name");
   // The stream $$NAME has no metadata of its own: it holds that of NAME.
   main.append(make("h1", {}, name), linkToMetadata(name?.replace(/^(\$\$)+/, "")));
-  showEvents(main, "stream", query, signal, { type: "part of a type", before: "events before number" });
+  showEvents(main, "stream", query, signal, { type: "part of a type", number: "jump to number" });
 }
 
 function linkToMetadata(name) {
@@ -35,9 +35,13 @@ function showEvents(main, view, query, signal, fields) {
     for (const row of list.querySelectorAll("details")) row.open = UNFOLDED in localStorage;
   }
 
-  follow(main, list, view, Object.fromEntries(query), signal, (answer) => answer.events.map((event) => ({
-    key: event.at, at: event.at, element: describe(event, view === "log"),
-  })));
+  const isLog = view === "log";
+  const isFiltered = query.get("type") || (isLog && query.get("name"));
+  follow(main, list, view, Object.fromEntries(query), signal, {
+    read: (answer) => answer.events.map((event) => ({ key: event.at, at: event.at, element: describe(event, isLog) })),
+    nothing: isFiltered ? "No event matches." : "There are no events yet.",
+    explainDenial: isLog ? () => openInstead(query) : undefined,
+  });
 }
 
 function describe(event, withStream) {
@@ -58,16 +62,18 @@ function describe(event, withStream) {
 /** Return data and metadata, laid out. */
 export function showContent(event) {
   return make("div", { class: "content" },
-    make("h3", {}, "Data"),
-    make("pre", { class: "data" }, layOut(event.data) || "no data"),
+    ...showBytes("Data", event.data || "no data", event.isDataHex),
     event.isDataCut ? make("p", {}, `This is the beginning of ${event.size.toLocaleString()} bytes; the event's own page has all.`) : null,
-    event.metadata ? make("h3", {}, "Metadata") : null,
-    event.metadata ? make("pre", { class: "metadata" }, layOut(event.metadata)) : null,
+    ...(event.metadata ? showBytes("Metadata", event.metadata, event.isMetadataHex) : []),
     event.isMetadataCut ? make("p", {}, "This is the beginning of the metadata; the event's own page has all.") : null);
 }
 
+function showBytes(label, text, isHex) {
+  return [make("h3", {}, isHex ? `${label} (hexadecimal)` : label), make("pre", { class: label.toLowerCase() }, layOut(text))];
+}
+
 /** Return parsed JSON, or undefined. */
-export function parse(text) {
+function parse(text) {
   try {
     return JSON.parse(text);
   } catch {

@@ -7,17 +7,19 @@ import { showListeners } from "./listeners.js";
 import { showMetadata } from "./metadata.js";
 import { showFaults, showProjection, showProjections } from "./projections.js";
 import { showStreams } from "./streams.js";
-import { load } from "./tools.js";
+import { ask, forgetError, repeat } from "./tools.js";
 
 const VIEWS = {
   streams: showStreams, log: showLog, stream: showStream, event: showEvent, groups: showGroups, chart: showChart,
   listeners: showListeners, metadata: showMetadata, projections: showProjections, projection: showProjection,
 };
+const forever = new AbortController().signal;
 let leaving = new AbortController();
 
 function show() {
   leaving.abort();
   leaving = new AbortController();
+  forgetError();
   const [name, query] = location.hash.slice(2).split("?");
   const view = VIEWS[name] ? name : "streams";
   for (const link of document.querySelectorAll("nav a")) {
@@ -29,11 +31,8 @@ function show() {
 }
 
 async function nameServer() {
-  const answer = await load("server", {}, new AbortController().signal);
-  if (answer === null) {
-    setTimeout(nameServer, 1000);
-    return;
-  }
+  const answer = await ask("server", {}, forever);
+  if ("error" in answer) return;
   document.querySelector("#server").textContent = answer.address;
   document.title = `${answer.address} · Event Store`;
 }
@@ -47,5 +46,6 @@ addEventListener("keydown", (event) => {
   }
 });
 show();
-nameServer();
-showFaults(document.querySelector("#faults"), new AbortController().signal);
+// The address changes with the leader of a cluster, and with a restart of serve.
+nameServer().then(() => repeat(5, forever, nameServer));
+showFaults(document.querySelector("#faults"), forever);

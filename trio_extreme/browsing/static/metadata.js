@@ -21,7 +21,7 @@ export function showMetadata(main, query, signal) {
   keepShown(place, "metadata", { name }, { signal }, describe, (error) => note(`The metadata cannot be shown: ${error}`));
 }
 
-function describe({ stored, problem, defaultsProblem, deleted, limits, rights }) {
+function describe({ stored, isStoredHex, problem, defaultsProblem, deleted, limits, rights }) {
   const warn = (text) => make("p", {}, make("em", {}, text));
   return [
     deleted ? warn("This stream is soft-deleted.") : null,
@@ -32,7 +32,7 @@ function describe({ stored, problem, defaultsProblem, deleted, limits, rights })
     rights.some(({ roles }) => roles === null) ? note("You may not read the default rights, which are in the stream $settings.") : null,
     defaultsProblem ? warn(`The default rights in $settings are invalid (${defaultsProblem}). Servers ignore invalid ones.`) : null,
     note("Members of $admins have every right."),
-    make("h2", {}, "As stored"),
+    make("h2", {}, isStoredHex ? "As stored (hexadecimal)" : "As stored"),
     stored === null ? note("No metadata has been written.") : make("pre", {}, layOut(stored)),
   ];
 }

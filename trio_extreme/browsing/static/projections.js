@@ -1,5 +1,5 @@
 // The projections of the server, one of them in full, and the notice of faults that every view has.
-import { address, facts, filters, keepShown, layOut, make, note, table } from "./tools.js";
+import { address, countEvents, facts, filters, keepShown, layOut, make, note, table } from "./tools.js";
 
 const NAMED_FAULTS = 3;
 const UNITS = ["bytes", "kB", "MB", "GB", "TB"];
@@ -58,7 +58,7 @@ function describe(one) {
       Lag: lag(one),
       Position: one.position || "none",
       Mode: one.mode,
-      Handled: `${events(one.processed)} since it was started`,
+      Handled: `${countEvents(one.processed)} since it was started`,
     }),
     one.running || one.status.startsWith("Completed") ? null : note("It is not running, so its state may be old."),
     one.reason ? make("h2", {}, "Reason") : null,
@@ -76,12 +76,8 @@ function status(one) {
 
 function lag({ lag, running, progress }) {
   if (lag === null) return running && progress >= 0 ? `${Math.floor(progress * 10) / 10}% done` : "unknown";
-  if (lag.events) return events(lag.events);
+  if (lag.events) return countEvents(lag.events);
   if (!lag.bytes) return "none";
   const power = Math.min(Math.floor(Math.log10(lag.bytes) / 3), UNITS.length - 1);
   return `${(lag.bytes / 1000 ** power).toLocaleString([], { maximumFractionDigits: 1 })} ${UNITS[power]} of the log`;
-}
-
-function events(count) {
-  return `${count.toLocaleString()} ${count === 1 ? "event" : "events"}`;
 }

@@ -1,24 +1,45 @@
 // The streams that were written last.
-import { follow } from "./feed.js";
-import { address, colour, filters, make, time } from "./tools.js";
+import { follow, openInstead } from "./feed.js";
+import { address, ask, colour, countEvents, filters, keepFilled, make, say, time } from "./tools.js";
 
 export function showStreams(main, query, signal) {
   const list = make("ol", { class: "rows streams" });
   main.append(make("h1", {}, "Streams"), filters("streams", query, { name: "part of a name" }));
-  follow(main, list, "streams", Object.fromEntries(query), signal, (answer) => answer.streams.map((event) => ({
-    key: event.stream, at: event.at, element: describe(event),
-  })));
+
+  function read(answer) {
+    // A stream that is written gets a new row every second, whose size would flicker.
+    const sizes = new Map([...list.children].map((row) => [row.item.key, row.querySelector(".number").textContent]));
+    return answer.streams.map((event) => ({ key: event.stream, at: event.at, element: describe(event, sizes.get(event.stream)) }));
+  }
+
+  follow(main, list, "streams", Object.fromEntries(query), signal, {
+    read,
+    nothing: query.get("name") ? "No stream has such a name." : "There are no streams yet.",
+    explainDenial: () => openInstead(query),
+  });
+  keepFilled(list, { signal, seconds: 3 }, async (row) => {
+    const answer = await ask("size", { name: row.item.key }, signal);
+    const size = row.querySelector(".number");
+    say(size, describeSize(answer));
+    size.title = answer.error ?? "";
+    // The time and the type are those of the last event, which the log keeps.
+    row.classList.toggle("emptied", Boolean(answer.deleted) || answer.count === "0");
+  });
 }
 
-function describe(event) {
+function describeSize({ error, cause, deleted, count, isExact }) {
+  if (error) return cause === "denial" ? "no access" : "unknown";
+  return deleted ? `${deleted}-deleted` : `${isExact ? "" : "≤ "}${countEvents(count)}`;
+}
+
+function describe(event, size = "…") {
   const [category, ...rest] = event.stream.split("-");
   const isPart = rest.length > 0 && category !== "" && !event.stream.startsWith("$");
-  const count = BigInt(event.number) + 1n;
   return make("li", {},
     time(event.created),
     make("a", { class: "name", href: address("stream", { name: event.stream }) }, event.stream),
     make("span", { class: "category" },
       isPart ? make("a", { href: address("streams", { name: `${category}-` }) }, `${category}-*`) : null),
-    make("span", { class: "number" }, `${count.toLocaleString()} ${count === 1n ? "event" : "events"}`),
+    make("span", { class: "number" }, size),
     make("span", { class: "type", "--colour": colour(event.type) }, event.type));
 }

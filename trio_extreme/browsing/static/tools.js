@@ -2,6 +2,8 @@
 
 // Without a limit, the spaces would grow with the square of the depth.
 const DEEPEST_INDENT = 40;
+// Browsers open six connections to a host, and the other requests of the page must not wait.
+const FILLERS = 3;
 
 /** Make an element: attributes, listeners under "onclick" and the like, and children. */
 export function make(tag, attributes = {}, ...children) {
@@ -39,21 +41,63 @@ export function table(columns, rows) {
     make("tbody", {}, ...rows.map((cells) => make("tr", {}, ...cells.map((cell) => make("td", {}, cell))))));
 }
 
-/** Ask the server for a view. If it cannot answer, the result has only an `error`. */
+// The header shows the first of these that applies.
+const trouble = { program: null, view: null };
+
+function report(source, text) {
+  trouble[source] = text;
+  const state = document.querySelector("#state");
+  const shown = trouble.program ?? trouble.view ?? "";
+  // A screen reader announces every change.
+  if (state.textContent !== shown) state.textContent = shown;
+}
+
+/** Remove the error of a view that was left from the header. */
+export function forgetError() {
+  report("view", null);
+}
+
+/** Explain why the page's own program gave no answer. `response` is what came instead, if anything. */
+function explainLoss(response) {
+  // Only the address that serve prints has no token before /web/.
+  if (!location.pathname.startsWith("/web/")) {
+    return "This page has lost its program. Each run of the program has a new address, so open the one that it prints.";
+  }
+  if (response && !response.ok) return `This address answers with HTTP status ${response.status}. Reload the page.`;
+  return "This page has lost its program. It continues when trio-extreme serve runs at this address again.";
+}
+
+/** Ask the server for a view. If it cannot answer, the result has an `error`. */
 export async function ask(view, query, signal) {
+  let response;
   try {
-    return await (await fetch(`view/${view}?${new URLSearchParams(query)}`, { signal })).json();
+    response = await fetch(`view/${view}?${new URLSearchParams(query)}`, { signal });
+    const answer = await response.json();
+    report("program", null);
+    return answer;
   } catch {
-    return { error: "This page has lost its program. It continues when the program runs again." };
+    const error = explainLoss(response);
+    if (!signal.aborted) report("program", error);
+    return { error, isLost: true };
   }
 }
 
-/** Ask the server for a view. Returns null if it cannot answer, which the header reports until it can. */
+/**
+ * Ask the server for a view. Returns null if it cannot answer, which the header reports until it can.
+ * A denial or a wrong address is returned as an `error` with that `cause`, for the view to show.
+ */
 export async function load(view, query, signal) {
   const answer = await ask(view, query, signal);
   if (signal.aborted) return null;
-  document.querySelector("#state").textContent = answer.error ?? "";
-  return "error" in answer ? null : answer;
+  const hasFailed = "error" in answer && !answer.cause;
+  report("view", hasFailed && !answer.isLost ? answer.error : null);
+  return hasFailed ? null : answer;
+}
+
+/** Set the text of a note, which is hidden without one. */
+export function say(element, text) {
+  element.hidden = !text;
+  if (element.textContent !== (text ?? "")) element.textContent = text ?? "";
 }
 
 /** Keep a view up to date in `place`. `draw` turns an answer into elements, and `explain` an error into one. */
@@ -72,12 +116,49 @@ export async function keepShown(place, view, query, { signal, seconds = 2 }, dra
   await repeat(seconds, signal, update);
 }
 
+/**
+ * Call `fill` with each child of `list`, for details that cost a request per row. Rows on the screen come first, and are
+ * filled again after `seconds`. The others are filled once.
+ */
+export function keepFilled(list, { signal, seconds }, fill) {
+  const filledAt = new WeakMap();
+
+  function findDue() {
+    const rows = [...list.children];
+    const age = (row) => performance.now() - (filledAt.get(row) ?? -Infinity);
+    const [due] = rows.filter((row) => age(row) > seconds * 1000 && isOnScreen(row))
+      .sort((one, other) => (filledAt.get(one) ?? 0) - (filledAt.get(other) ?? 0));
+    const unfilled = rows.find((row) => !filledAt.has(row));
+    // On a slow link, some row on the screen is always due.
+    return due && !filledAt.has(due) ? due : unfilled ?? due;
+  }
+
+  async function work() {
+    for (let row = findDue(); row && !signal.aborted && !document.hidden; row = findDue()) {
+      filledAt.set(row, Infinity);
+      await fill(row);
+      filledAt.set(row, performance.now());
+    }
+  }
+
+  for (let worker = 0; worker < FILLERS; worker += 1) repeat(0.2, signal, work);
+}
+
+function isOnScreen(element) {
+  const { top, bottom } = element.getBoundingClientRect();
+  return bottom > 0 && top < innerHeight;
+}
+
 /** Call a function again and again, while the page is visible, until its view is left. */
 export async function repeat(seconds, signal, action) {
   while (!signal.aborted) {
-    await new Promise((resolve) => setTimeout(resolve, seconds * 1000));
+    await sleep(seconds);
     if (!signal.aborted && !document.hidden) await action();
   }
+}
+
+export function sleep(seconds) {
+  return new Promise((resolve) => setTimeout(resolve, seconds * 1000));
 }
 
 /** Return a colour that stays the same for a type of events. */
@@ -92,6 +173,11 @@ export function time(created) {
   const today = date.toDateString() === new Date().toDateString();
   const text = today ? date.toLocaleTimeString() : date.toLocaleString();
   return make("time", { datetime: created, title: created }, text);
+}
+
+/** Return a count with its noun. The count can be a text, as it is if it may exceed 2**53. */
+export function countEvents(count) {
+  return `${BigInt(count).toLocaleString()} ${BigInt(count) === 1n ? "event" : "events"}`;
 }
 
 /** Lay out JSON without parsing it, so that every digit stays as it was written. Other text stays as it is. */
