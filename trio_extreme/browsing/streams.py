@@ -25,17 +25,12 @@ async def measure(connection: Connection, stream: str) -> dict[str, Any]:
     The count is an upper bound unless `isExact`.
     """
     try:
-        last = await connection.last_number(stream)
-        if last is None:
-            return (
-                {"deleted": "soft"} if await _is_soft_deleted(connection, stream) else {"count": "0", "isExact": True}
-            )
         oldest = await find_oldest(connection, stream, 0)
+        last = await connection.last_number(stream)
     except StreamDeleted:
         return {"deleted": "hard"}
-    if oldest is not None and last < oldest < MAX_NUMBER:
-        # Appends to a stream with a limit have pushed out all events up to `last`.
-        last = await connection.last_number(stream) or last
+    if last is None:
+        return {"deleted": "soft"} if await _is_soft_deleted(connection, stream) else {"count": "0", "isExact": True}
     return {"count": str(max(0, last + 1 - (oldest or 0))), "isExact": oldest is not None}
 
 

@@ -8,8 +8,8 @@ page can show its progress and no request takes long. It first uses all events t
 An answer has the checkpoint (`first`) and the `mark` of its newest event. The page sends them back as `until` and
 `mark`. If that event is gone, the answer says `isStale`, and the page starts again.
 
-No view makes a request for each row of a list, since that would time out on a slow link. The page asks for such details
-row by row, with `size` and `backlog`.
+The lists of streams and groups make no request for each row, since that would time out on a slow link. The page asks
+for such details row by row, with `size` and `backlog`.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ export async function follow(main, list, view, query, signal, { read, nothing, e
   const more = make("button", { onclick: askForOlder, hidden: true }, "Older");
   const empty = note();
   reason.hidden = empty.hidden = true;
-  main.append(progress, reason, paused, list, more, empty);
+  main.append(progress, reason, list, more, empty, paused);
 
   // What the list has: the `newest` event that was searched, the checkpoint at which the `next` older rows begin, and
   // the `room` for new rows if it keeps its old ones. An answer for a range that was replaced meanwhile is dropped.
