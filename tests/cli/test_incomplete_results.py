@@ -120,7 +120,7 @@ def test_the_manuals_recipe_keeps_the_previous_backup_and_a_private_file(admin, 
     """The recipe runs in a shell, whose `export` replays what a real one has printed."""
     server.append("orders", *numbered(3))
     if fault == "cut-off node":
-        with patch("trio_extreme.cli.export.wait_for_stream", AsyncMock(return_value="it is behind")):
+        with patch("trio_extreme.cli.export.wait_for_streams", AsyncMock(return_value="it is behind")):
             result = admin("export $all")
     else:
         result = export_during(admin, server, truncate) if fault == "scavenge" else admin("export $all")
