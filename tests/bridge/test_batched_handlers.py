@@ -7,6 +7,7 @@ import pytest
 
 from tests.bridge.using import until, write
 from tests.checkpoints.drivers import DRIVERS, replicas
+from tests.support.checkpoint_texts import without_id
 from trio_extreme import STOP, MemoryCheckpoints, Retry, Skip
 from trio_extreme.bridge.calls import Callback
 from trio_extreme.testing.threaded import serve_event_store
@@ -60,7 +61,7 @@ def test_stop_stores_the_checkpoint_of_the_event_before(start):
 
     calls, store = [], MemoryCheckpoints()
     assert start(handle, store=store).until_failed() is None
-    assert (calls, store._texts) == (list(range(51)), {"people": "49@people"})
+    assert (calls, without_id(store._texts)) == (list(range(51)), {"people": "49@people"})
 
 
 def test_a_slow_event_hides_no_earlier_one_and_a_pause_begins_after_it(start, driver):

@@ -17,6 +17,7 @@ from tests.bridge.using import AIO, wait_until
 from tests.checkpoints.drivers import ALCHEMY, DRIVERS, LENDING, each_driver, inserting
 from tests.checkpoints.models import SETUP, blocks_of
 from tests.checkpoints.shop import LIVE, LOCKS, OFFLINE, OTHERS, PARK, WAITING, role, settings, shop, start
+from tests.support.checkpoint_texts import without_id
 from tests.support.leaks import sockets_to
 from tests.support.postgres import PASSWORD, find_programs
 from trio_extreme import STOP, CheckpointError, InvalidArgument, Skip
@@ -74,7 +75,7 @@ def test_a_schema_of_any_name(driver, start, shop, dsn):
     replica = start(store=driver.store(dsn, schema='a %s :b "c'))
     shop.append(2)
     replica.until_at(1)
-    assert shop.query('SELECT checkpoint FROM "a %s :b ""c".trio_extreme_checkpoints') == [("1@people",)]
+    assert without_id(shop.query('SELECT checkpoint FROM "a %s :b ""c".trio_extreme_checkpoints')) == [("1@people",)]
     shop.query('DROP SCHEMA "a %s :b ""c" CASCADE')
 
 

@@ -12,6 +12,7 @@ import sqlalchemy
 from tests.bridge.using import AIO, BLOCKING
 from tests.checkpoints.drivers import Alchemy, Django, inserting, replicas
 from tests.checkpoints.models import SETUP, SqliteModel
+from tests.support.checkpoint_texts import without_id
 from tests.support.helpers import new_events
 from trio_extreme import InvalidArgument, ListenerState, NewEvent, Park, Stop, blocking
 from trio_extreme.bridge.calls import Call
@@ -71,7 +72,7 @@ def test_replicas_compete_a_bad_event_is_parked_and_a_rebuild_starts_again(drive
     first.call("rebuild", driver.face.function(clear))
     first.until(lambda: model.rows() == [-1] * 5 + [0, 1, 2, 4, 5])
     assert {event.number for event in conn.read_stream("parked")} == {3}
-    assert model.query("SELECT * FROM trio_extreme_checkpoints") == [("people", "5@people")]
+    assert without_id(model.query("SELECT * FROM trio_extreme_checkpoints")) == [("people", "5@people")]
 
 
 def test_an_event_that_cannot_be_decoded_fails_in_its_turn(driver, settings, conn, model):

@@ -5,6 +5,7 @@ import pytest
 from tests.bridge.using import BLOCKING
 from tests.checkpoints.drivers import Alchemy, Django, inserting, replicas
 from tests.checkpoints.models import SETUP, SqliteModel
+from tests.support.checkpoint_texts import without_id
 from tests.support.helpers import new_events
 from trio_extreme import Skip, blocking
 
@@ -23,4 +24,4 @@ def test_rows_are_committed_with_the_checkpoint_unless_the_handler_fails(driver,
     with replicas(driver, event_store_server.settings, f"sqlite:///{path}") as start:
         start(handle, on_error=Skip()).until(lambda: 2 in model.rows())
     assert model.rows() == [0, 2]
-    assert model.query("SELECT * FROM trio_extreme_checkpoints") == [("people", "2@people")]
+    assert without_id(model.query("SELECT * FROM trio_extreme_checkpoints")) == [("people", "2@people")]

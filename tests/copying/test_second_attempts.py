@@ -7,6 +7,7 @@ import trio
 
 from tests.copying.helpers import events, scavenge
 from tests.copying.projecting import move, start
+from tests.support.checkpoint_texts import without_id
 from trio_extreme import (
     ALL,
     ANY,
@@ -125,7 +126,7 @@ async def test_a_listener_that_was_put_back_is_named_when_the_same_copy_is_conti
     on_source = await shop.store.load("totals")
     target = await shop.move(shop.old)
     await shop.store.store("totals", on_source)
-    if on_source.endswith(ALL):
+    if without_id(on_source).endswith(ALL):
         said = await shop.refusal(shop.old, target)
     else:
         # A number does not show which server it is from.
@@ -314,4 +315,4 @@ async def test_a_listener_with_dead_letters_is_not_translated_until_they_are_gon
     target = await shop.copy(source)
     assert "its listener has dead letters (1)" in await shop.refusal(source, target)
     await listener.discard_dead_letters(await listener.dead_letters())
-    assert await shop.translate(source, target) == "0@s"
+    assert without_id(await shop.translate(source, target)) == "0@s"

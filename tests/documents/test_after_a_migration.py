@@ -16,6 +16,7 @@ from tests.support.postgres import dsn, find_programs, postgres, query
 from trio_extreme import (
     ALL,
     ANY,
+    START,
     Aggregates,
     CheckpointError,
     EventTypes,
@@ -329,7 +330,7 @@ async def test_a_neighbour_is_restored_too_and_a_newer_read_model_is_rebuilt(new
     await new.order(2)
     await catch_up(*(in_postgres(new, dsn, table) for table in tables))
     assert await run_tool("pg_restore", "--clean") == 0
-    await in_postgres(new, dsn, "sales").rebuild(clear)
+    await new.listener(PostgresCheckpoints(dsn, setup=SETUP.format("sales")), "sales", start=START).rebuild(clear)
     await catch_up(*(in_postgres(new, dsn, table) for table in tables))
     assert [rows(dsn, table) for table in tables] == [[1, 2]] * 3
 

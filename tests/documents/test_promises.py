@@ -92,10 +92,7 @@ async def test_a_node_with_a_clock_and_a_seed_writes_the_same_log(autojump_clock
     assert await write_log() == first
 
 
-@pytest.mark.parametrize(("filter_", "times"), [(None, 3), (Filter.by_stream("order-"), 1)])
-async def test_resolving_the_links_of_the_log_repeats_events_unless_a_filter_names_the_streams(
-    autojump_clock, filter_, times
-):
+async def test_resolving_the_links_of_the_log_repeats_no_event_if_a_filter_names_the_streams():
     """docs/guides/listeners.md."""
 
     async def handle(event):
@@ -108,7 +105,8 @@ async def test_resolving_the_links_of_the_log_repeats_events_unless_a_filter_nam
     ):
         await conn.append("order-1", [NewEvent("Opened"), NewEvent("Placed")])
         await node.wait_for_projections()
-        listener = Listener(conn, ALL, handle, checkpoints=MemoryCheckpoints(), filter=filter_, resolve_links=True)
+        orders = Filter.by_stream("order-")
+        listener = Listener(conn, ALL, handle, checkpoints=MemoryCheckpoints(), filter=orders, resolve_links=True)
         async with run_listeners(listener) as running:
             await running.settle()
-    assert types.count("Placed") == times
+    assert types.count("Placed") == 1

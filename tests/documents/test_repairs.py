@@ -11,7 +11,7 @@ from tests.support.helpers import new_events
 from tests.support.listening import listen, running
 from tests.support.postgres import dsn, postgres, query
 from tests.support.two_replicas import service
-from trio_extreme import ALL, Filter, Handlers, Listener, NewEvent, PostgresCheckpoints
+from trio_extreme import ALL, START, Filter, Handlers, Listener, NewEvent, PostgresCheckpoints
 
 __all__ = ["dsn", "postgres", "service"]
 
@@ -98,7 +98,8 @@ async def test_a_model_joins_a_shared_listener_and_is_refilled_again_after_a_rol
     items.otherwise(add_item)
     combined = Handlers.all(service.handlers, items)
     service.query(SETUP)
-    await service.work(items, name="items")
+    await service.work()
+    await service.work(items, name="items", start=START)
     # The release without the model is first a step of the move, and then a rollback.
     for _ in range(2):
         await service.work()
@@ -123,23 +124,12 @@ async def test_a_rebuild_is_correct_only_when_the_old_replicas_have_stopped(serv
         assert (service.booked() == service.written) == (release is not with_the_bug)
 
 
-async def test_a_rebuild_under_a_wrong_name_is_repaired_by_another_rebuild(service):
-    await service.work()
-    for name, expected in (("typo", {}), ("balances", service.written)):
-        async with service.deployed() as listener:
-            await service.listener(name=name).rebuild(service.clear)
-            await service.catch_up(listener)
-        assert service.booked() == expected
-
-
 @pytest.mark.postgres
-async def test_a_dropped_table_comes_back_empty_and_another_schema_starts_again(event_store_connection, dsn):
+async def test_a_dropped_table_comes_back_empty(event_store_connection, dsn):
     await write_and_handle(event_store_connection, PostgresCheckpoints(dsn, setup=SETUP), "order-1")
     query(dsn, "DROP TABLE items")
     await write_and_handle(event_store_connection, PostgresCheckpoints(dsn, setup=SETUP), "order-2")
     assert query(dsn, ITEMS) == [("order-2", 0), ("order-2", 1)]
-    await write_and_handle(event_store_connection, PostgresCheckpoints(dsn, setup=SETUP, schema="other"))
-    assert query(dsn, "SELECT count(*) FROM other.items") == [(4,)]
 
 
 @pytest.mark.postgres

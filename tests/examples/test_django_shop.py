@@ -12,6 +12,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 from tests.examples.processes import TIMEOUT, running, serving, url_of
 from tests.support.celery_workers import KEEP_REPLACEMENTS
+from tests.support.checkpoint_texts import without_id
 from tests.support.postgres import dsn, postgres, query
 from trio_extreme import NewEvent, blocking
 
@@ -172,7 +173,7 @@ def test_two_commands_count_each_order_once_through_lost_connections_and_a_kill(
         for _ in range(20):
             order(conn, "tea", "milk")
             ordered.update(["tea", "milk"])
-        second.until(lambda: query(dsn, CHECKPOINTS) == [(f"{ordered.total() - 1}@orders",)])
+        second.until(lambda: without_id(query(dsn, CHECKPOINTS)) == [(f"{ordered.total() - 1}@orders",)])
 
     options = conninfo_to_dict(dsn)
     database = {"ENGINE": "django.db.backends.postgresql", "NAME": options.pop("dbname"), "OPTIONS": options}

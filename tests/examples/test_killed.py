@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from examples import read_model
+from tests.support.checkpoint_texts import without_id
 from trio_extreme import NewEvent, open_connection
 from trio_extreme.embedded import open_node
 
@@ -47,7 +48,7 @@ def content(path):
     """Return the totals and the checkpoints."""
     with closing(sqlite3.connect(path)) as db:
         checkpoints = [text for (text,) in db.execute("SELECT checkpoint FROM trio_extreme_checkpoints")]
-    return read_model.totals(path), checkpoints
+    return read_model.totals(path), without_id(checkpoints)
 
 
 def count_orders(path):

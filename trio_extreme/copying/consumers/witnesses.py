@@ -18,7 +18,8 @@ async def refuse_other_log(source: Source, stream: str, witness: Witness, where:
         return
     raise CheckpointError(
         f"{where} is not translated: the source has another event at {witness.checkpoint} than its listener has "
-        "handled; translate it from the server that it came from, or empty the read model and remove the checkpoint"
+        "handled; if the listener last ran on the target, it needs no translation; otherwise translate it from its own "
+        "server, or empty the read model and remove the checkpoint"
     )
 
 
