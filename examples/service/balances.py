@@ -51,7 +51,6 @@ class Balances:
             name="balances",
             standby=True,
             batch=500,
-            on_ahead="raise",
             on_error=DeadLetter(),
         )
 

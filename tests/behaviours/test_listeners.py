@@ -5,6 +5,7 @@ import trio
 import trio.testing
 
 from tests.behaviours.consuming import assert_server_pushes_nothing, wait_until_lost
+from tests.support.checkpoint_texts import without_id
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.listening import Seen, listen, running
 from tests.support.server import unique
@@ -39,10 +40,10 @@ async def test_stored_and_new_events_are_handled_and_checkpointed(conn, store, s
     async with running(listen(conn, seen, checkpoints=store, page_size=2)):
         assert await seen.wait_for(2) == [0, 1]
         await trio.testing.wait_all_tasks_blocked()
-        assert await store.load(unique("people")) == "1@" + unique("people")
+        assert without_id(await store.load(unique("people"))) == "1@" + unique("people")
         await conn.append(unique("people"), new_events(1))
         assert await seen.wait_for(3) == [0, 1, 2]
-    assert await store.load(unique("people")) == "2@" + unique("people")
+    assert without_id(await store.load(unique("people"))) == "2@" + unique("people")
     assert_nothing_left(conn)
     await assert_server_pushes_nothing(conn)
 
@@ -60,7 +61,7 @@ async def test_a_paused_listener_resumes_at_the_next_event(conn, store, seen):
         listener.resume()
         assert await seen.wait_for(3) == [0, 1, 2]
         assert await listener.pause() == 2
-        assert await store.load(unique("people")) == "2@" + unique("people")
+        assert without_id(await store.load(unique("people"))) == "2@" + unique("people")
 
 
 @pytest.mark.server
@@ -105,7 +106,7 @@ async def test_start_at_the_end_handles_only_new_events(conn, store, seen):
         assert seen.checkpoints == []
         await conn.append(unique("people"), new_events(1))
         assert await seen.wait_for(1) == [2]
-    assert await store.load(unique("people")) == "2@" + unique("people")
+    assert without_id(await store.load(unique("people"))) == "2@" + unique("people")
 
 
 @pytest.mark.server
@@ -155,7 +156,7 @@ async def test_a_patch_that_fails_is_cancelled_or_stops_leaves_the_listener_as_i
         assert scope.cancelled_caught
         assert failing.checkpoints == stopping.checkpoints == slow.checkpoints == [0]
         await trio.testing.wait_all_tasks_blocked()
-        assert await store.load("people") == "2@people"
+        assert without_id(await store.load("people")) == "2@people"
         await conn.append("people", new_events(1))
         assert await seen.wait_for(4) == [0, 1, 2, 3]
         assert listener.status.state is ListenerState.LIVE
@@ -168,7 +169,7 @@ async def test_stop_ends_the_listener_and_its_event_is_redelivered(conn, store):
     await conn.append(unique("people"), new_events(10))
     listener = listen(conn, seen, checkpoints=store)
     await listener.run()
-    assert (seen.checkpoints, await store.load(unique("people"))) == ([0, 1, 2], "2@" + unique("people"))
+    assert (seen.checkpoints, without_id(await store.load(unique("people")))) == ([0, 1, 2], "2@" + unique("people"))
     assert listener.status.state is ListenerState.STOPPED
     assert_nothing_left(conn)
     seen.stop_at = 5

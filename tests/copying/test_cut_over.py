@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from tests.copying.helpers import EAGER, consume, events, read, scavenge
+from tests.support.checkpoint_texts import without_id
 from trio_extreme import (
     ALL,
     ANY,
@@ -341,7 +342,7 @@ async def test_a_stored_checkpoint_is_translated_once(servers, tmp_path, kind):
     await lose_orders(servers.old)
     await place(servers.old, "abcdefg")
     await listen(servers.old, "$ce-order", store)
-    await listen(servers.old, ALL, store, filter=Filter.by_stream("order-"))
+    await listen(servers.old, ALL, store, filter=Filter.by_stream("order-"), start=START)
     await servers.cut_over()
     first = await move_checkpoints(servers.old, servers.new, store, ["$ce-order", ALL])
     assert first == await move_checkpoints(servers.old, servers.new, store, ["$ce-order", ALL])
@@ -362,7 +363,7 @@ async def test_a_moved_listener_is_not_rewound_when_it_reaches_the_number_of_its
     await move_checkpoints(old, new, store, ["$ce-order"])
     await place(new, "cde")
     assert await listen(new, "$ce-order", store) == "cde"
-    assert await store.load("$ce-order") == on_source
+    assert without_id(await store.load("$ce-order")) == without_id(on_source)
     await move_checkpoints(old, new, store, ["$ce-order"])
     assert await listen(new, "$ce-order", store) == ""
 

@@ -4,6 +4,7 @@ import pytest
 import trio
 
 from tests.copying.helpers import events
+from tests.support.checkpoint_texts import without_id
 from trio_extreme import ALL, CheckpointError, DeadLetter, Filter, Listener, NewEvent, SqliteCheckpoints, open_copier
 from trio_extreme.copying import move_checkpoints
 
@@ -48,6 +49,10 @@ class Model:
         with pytest.raises(CheckpointError, match=f"{words}.*do not translate this listener again"):
             await self.translate()
 
+    async def remove_id(self):
+        """Leave the checkpoint as release 0.14 stores it. With an id, it shows which server it belongs to."""
+        await self.store_text("totals", without_id(await self.store.load("totals")))
+
     async def store_text(self, name, text):
         async with self.store.hold(name):
             await self.store.store(name, text)
@@ -84,6 +89,8 @@ async def test_a_lower_number_can_come_from_a_rebuild_on_either_server(servers, 
         await model.store_text("totals", "2@s")
     else:
         await model.listen(servers.new)
+        await model.assert_rejected("it needs no translation")
+        await model.remove_id()
     await model.translate()
     assert "last ran on the target, store 2@s again" in caplog.text
     if side == "new":
@@ -119,6 +126,7 @@ async def test_a_number_that_both_servers_have_is_translated_with_a_warning(serv
     conn = getattr(servers, side)
     await model.rebuild(conn)
     await model.listen(conn)
+    await model.remove_id()
     stored = await model.store.load("totals")
     await servers.new.append("s", events(*"gh"))
     await model.translate()

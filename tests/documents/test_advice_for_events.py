@@ -14,6 +14,7 @@ from tests.documents.pages import ROOT, read_page
 from tests.documents.versioned import block_with, edited
 from tests.support.two_replicas import service
 from trio_extreme import (
+    START,
     Aggregates,
     EventTypes,
     Handlers,
@@ -215,7 +216,9 @@ async def test_loans_keep_their_years_after_a_restore_and_a_rebuild(tmp_path):
 
     async def rebuild_on(conn):
         setup = "CREATE TABLE IF NOT EXISTS loans (year, has_original_time)"
-        listener = Listener(conn, "loans", add, checkpoints=SqliteCheckpoints(path, setup=setup), name="loans")
+        listener = Listener(
+            conn, "loans", add, checkpoints=SqliteCheckpoints(path, setup=setup), name="loans", start=START
+        )
         await listener.rebuild(lambda db: db.execute("DELETE FROM loans"))
         await settle(listener)
         return SqliteModel(path).query("SELECT * FROM loans")

@@ -17,6 +17,7 @@ from tests.support.two_replicas import postgres_service, service
 from trio_extreme import (
     ALL,
     END,
+    START,
     CheckpointError,
     ConsumerStrategy,
     Filter,
@@ -146,11 +147,10 @@ async def test_an_unreadable_checkpoint(service, text):
     await service.check()
 
 
-async def test_a_checkpoint_past_the_end(service, caplog):
+async def test_a_checkpoint_past_the_end(service):
     await leave_dead_letters(service)
     async with after_a_reset(service):
-        async with service.deployed():
-            assert "was the store reset or restored?" in caplog.text
+        await refused(service.listener(), "empty the read model and remove its checkpoint")
         await empty_and_remove(service)
         await service.check()
 
@@ -201,25 +201,20 @@ async def test_a_checkpoint_that_is_deleted_together_with_the_rows(mock_clock, p
 # --- names
 
 
-async def test_a_listener_that_was_renamed_by_mistake(service, caplog):
+async def test_a_listener_that_was_renamed_by_mistake(service):
     await service.work()
-    await service.work(name="typo")
-    assert "stop it, restore its name, and call rebuild()" in caplog.text
-    async with service.deployed() as listener:
-        await listener.rebuild(service.clear)
-    await service.check()
+    await refused(service.listener(name="typo"), "pass name='balances'")
+    await service.check(name="balances")
 
 
 @pytest.mark.postgres
 @pytest.mark.parametrize("has_own_tables", [False, True])
-async def test_a_schema_that_was_changed_by_mistake(mock_clock, postgres_service, caplog, has_own_tables):
+async def test_a_schema_that_was_changed_by_mistake(mock_clock, postgres_service, has_own_tables):
     service = postgres_service
     await service.work()
-    await service.work(checkpoints=service.store(schema="typo", setup=SETUP if has_own_tables else "SELECT 1"))
-    assert "If it has written to the previous tables, also call rebuild()" in caplog.text
-    if not has_own_tables:
-        await service.listener().rebuild(service.clear)
-    await service.check()
+    store = service.store(schema="typo", setup=SETUP if has_own_tables else "SELECT 1")
+    await refused(service.listener(checkpoints=store), "give its store schema='public'")
+    await service.check(checkpoints=service.store(schema="public"))
 
 
 async def count(event, db):
@@ -227,7 +222,7 @@ async def count(event, db):
 
 
 async def check_both_models(service, **options):
-    async with service.deployed(count, name="counts") as counts:
+    async with service.deployed(count, name="counts", start=START) as counts:
         await service.check(**options)
         await service.catch_up(counts)
     assert sorted(service.query("SELECT * FROM counted")) == sorted(service.query("SELECT number FROM booked"))
@@ -271,7 +266,10 @@ async def test_two_read_models_that_have_shared_a_name(service, caplog, standby)
             # This is the commit of the other listener, whose process a lock in SQLite does not exclude.
             service.query("UPDATE trio_extreme_checkpoints SET checkpoint = replace(checkpoint, ':', ':9')")
             await service.write()
-    async with service.deployed(name="bookings") as first, service.deployed(count, name="counts") as second:
+    async with (
+        service.deployed(name="bookings", start=START) as first,
+        service.deployed(count, name="counts", start=START) as second,
+    ):
         await first.rebuild(service.clear)
         await second.rebuild(lambda db: db.execute("DELETE FROM counted"))
     await check_both_models(service, name="bookings")
@@ -375,7 +373,7 @@ async def test_a_patch_that_is_refused_because_of_dead_letters(service):
 # --- rebuilds
 
 
-async def test_a_projection_that_was_reset(service, node, admin, caplog):
+async def test_a_projection_that_was_reset(service, node, admin):
     async def catch_up():
         await node.wait_for_projections()
         await listener.reached(await service.conn.last_number(CATEGORY))
@@ -383,10 +381,11 @@ async def test_a_projection_that_was_reset(service, node, admin, caplog):
     await service.write()
     async with service.deployed(stream=CATEGORY) as listener:
         await catch_up()
-        await admin.reset_projection("$by_category")
-        await catch_up()
-        assert "applies them twice: call rebuild()" in caplog.text
-        await listener.rebuild(service.clear)
+    await admin.reset_projection("$by_category")
+    await node.wait_for_projections()
+    await refused(service.listener(stream=CATEGORY), r"would get its events again: call rebuild\(\)")
+    await service.listener(stream=CATEGORY).rebuild(service.clear)
+    async with service.deployed(stream=CATEGORY) as listener:
         await service.write()
         await catch_up()
     assert service.booked() == service.written
@@ -409,10 +408,10 @@ async def test_a_rebuild_without_transactions(service):
     booked = {}
     options = {"checkpoints": MemoryCheckpoints(), "on_error": None}
     await service.work(book, **options)
-    with pytest.raises(InvalidArgument, match="clear the read model, and use a new name="):
+    with pytest.raises(InvalidArgument, match="clear the read model, and remove its checkpoint"):
         await service.listener(book, **options).rebuild(service.clear)
     booked.clear()
-    await service.work(book, name="new", **options)
+    await service.work(book, **options | {"checkpoints": MemoryCheckpoints()})
     assert booked == service.written
 
 

@@ -9,7 +9,7 @@ from tests.aggregates.accounts import Deposited, accounts_on, changes_in
 from tests.checkpoints.models import SqliteModel
 from tests.documents.versioned import block_with, edited
 from tests.examples.processes import TIMEOUT, running, url_of
-from tests.listeners.dead_letters.bank import TABLE, entries_of
+from tests.listeners.dead_letters.bank import TABLE
 from tests.support.postgres import PASSWORD, dsn, postgres
 from tests.support.two_replicas import postgres_service, service
 from trio_extreme import CheckpointError, Filter, NewEvent, PostgresCheckpoints, blocking, run_listeners
@@ -93,26 +93,6 @@ async def test_one_cause_pays_each_recipient_only_if_the_purpose_names_them(conn
     for _delivery in range(2):
         await names["pay_salaries"](accounts_on(conn), lambda *_: ([Deposited(-100)], [Deposited(100)]), event)
     assert (await changes_in(conn, "account-ana"), await changes_in(conn, "account-ben")) == ([100], for_ben)
-
-
-async def test_a_patch_without_atomic_applies_a_dead_letter_that_its_retry_applies_again(service):
-    async def add_if_missing(event, db):
-        if event.number not in service.booked().get(event.stream, []):
-            await db.execute("INSERT INTO booked VALUES (0, ?, ?)", [event.stream, event.number])
-
-    service.bad.add(("account-a", 0))
-    await service.write("ab", rounds=1)
-    async with run_listeners(listener := service.listener()):
-        await service.catch_up(listener)
-        with pytest.raises(CheckpointError, match="dead letter"):
-            await listener.patch(add_if_missing, atomic=True)
-        await listener.patch(add_if_missing)
-        assert service.booked() == service.written
-        assert await entries_of(listener) == [("account-a", 0, "KeyError")]
-    service.bad.clear()
-    async with run_listeners(service.listener()) as listeners:
-        await listeners.settle()
-    assert service.booked() == service.but(a=[0, 0])
 
 
 async def test_a_repair_with_a_wider_filter_applies_events_that_the_service_excludes(conn, service):
