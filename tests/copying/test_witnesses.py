@@ -51,3 +51,15 @@ async def test_a_checkpoint_of_a_third_server_is_rejected(servers, third):
     with pytest.raises(CheckpointError, match="the source has another event at 1"):
         await move_checkpoints(servers.old, servers.new, store, ["it"])
     assert await store.load("it") == stored
+
+
+async def test_the_id_is_kept_if_the_target_lacks_the_event(servers):
+    store = MemoryCheckpoints()
+    await servers.old.append("order-1", events("a"))
+    await servers.copy()
+    await servers.old.append("order-1", events("b"))
+    await run(servers.old, "order-1", store)
+    await move_checkpoints(servers.old, servers.new, store, ["it"])
+    await servers.new.append("order-1", events(*"cd"))
+    with pytest.raises(CheckpointError, match="another event"):
+        await run(servers.new, "order-1", store)

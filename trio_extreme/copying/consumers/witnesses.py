@@ -6,6 +6,7 @@ from trio_extreme.checkpoints.witnesses import Witness, origin_of
 from trio_extreme.copying.consumers.markers import find_event
 from trio_extreme.copying.links import follow_link
 from trio_extreme.copying.reading.servers import Source
+from trio_extreme.copying.state.pair import Pair
 from trio_extreme.errors import CheckpointError
 from trio_extreme.model.events import Event
 from trio_extreme.model.values import Position
@@ -23,11 +24,13 @@ async def refuse_other_log(source: Source, stream: str, witness: Witness, where:
     )
 
 
-async def find_witness(target: Source, stream: str, checkpoint: int | Position) -> Witness | None:
+async def translate_witness(pair: Pair, stream: str, witness: Witness, checkpoint: int | Position) -> Witness | None:
     """Return the witness of a translated checkpoint. A copy keeps the ids of events, but not their places."""
-    record, event = await _read(target, stream, checkpoint)
+    record, event = await _read(pair.target, stream, checkpoint)
     if record is None:
-        return None
+        # A later copy may add the event.
+        keeps_place = witness.checkpoint == checkpoint and not any(entry.leaves_out for entry in pair.entries)
+        return witness if keeps_place and not witness.origin else None
     origin = None if isinstance(checkpoint, Position) else origin_of(record, stream)
     return Witness(checkpoint, (event or record).id_bytes, origin or "")
 
