@@ -53,7 +53,7 @@ async def test_a_correction_applies_to_commands_and_listeners(conn, correction, 
     await block_with(conn, NewEvent("Deposited", b"fifty", id=UUID(event_id)), UnreadableEvent)
     assert await deposit(conn, recipe["types"]) == expected
 
-    handlers = Handlers(recipe["types"], strict=True)
+    handlers = Handlers(recipe["types"])
     handled = []
 
     @handlers.on(Deposited)

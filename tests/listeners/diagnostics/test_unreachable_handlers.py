@@ -6,6 +6,7 @@ from functools import partial
 from unittest.mock import AsyncMock
 
 import pytest
+import trio
 
 from tests.support.apis import each_api, handle_until
 from trio_extreme import (
@@ -197,7 +198,7 @@ async def test_a_listener_that_starts_at_the_end_needs_no_older_names_and_no_reb
 async def test_listeners_that_share_their_handlers_need_one_block(conn, reported):
     handlers = handling("OrderPlaced", "Refunded")
     orders, refunds = listener(conn, handlers), listener(conn, handlers, Filter.by_type("Refunded"), name="refunds")
-    with pytest.raises(InvalidArgument, match=r"run both in one run_listeners\(\) block"):
+    with pytest.raises(InvalidArgument, match=r"run both in one run_listeners\(\) block"), trio.fail_after(30):
         await orders.run()
     await conn.append("orders-1", [NewEvent("OrderPlaced"), NewEvent("Refunded")])
     async with run_listeners(orders, refunds) as running:
@@ -209,5 +210,5 @@ async def test_listeners_that_share_their_handlers_need_one_block(conn, reported
 @pytest.mark.postgres
 async def test_a_listener_with_partitions_is_rejected(conn, dsn):
     options = {"filter": Filter.exclude_system(), "checkpoints": PostgresCheckpoints(dsn), "partitions": 2}
-    with pytest.raises(InvalidArgument, match="never delivers"):
+    with pytest.raises(InvalidArgument, match="never delivers"), trio.fail_after(30):
         await Listener(conn, ALL, handling(DELETED), **options).run()
