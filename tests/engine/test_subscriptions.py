@@ -1,6 +1,6 @@
 """Opening, reopening and closing subscriptions in the engine.
 
-Tests through the public interface are in tests/reading/test_live.py.
+Tests through the public interface are in tests/reading/test_persistent.py.
 """
 
 from collections.abc import Callable
@@ -15,7 +15,7 @@ from tests.support.answers import Drop, NotHandled, confirm, confirmed, dropped
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.lost import AT_ONCE, asked, lose, not_handled_by, open_over, settle
 from tests.support.peer import ANONYMOUS, Call, Peer, encode, open_to
-from trio_extreme import PersistentSettings, Reconnected, StreamMissing, open_connection
+from trio_extreme import CaughtUp, PersistentSettings, open_connection
 from trio_extreme.engine.mailbox import MIN_MARKS, Mailbox, Opened
 from trio_extreme.engine.pending import RETRY_DELAY
 from trio_extreme.operations.subscribing import Subscribe
@@ -27,6 +27,14 @@ pytestmark = pytest.mark.usefixtures("autojump_clock")
 SUBSCRIBE, UNSUBSCRIBE = Command.SUBSCRIBE_TO_STREAM, Command.UNSUBSCRIBE_FROM_STREAM
 CONFIRMATION = Command.SUBSCRIPTION_CONFIRMATION
 APPEARED = Command.STREAM_EVENT_APPEARED
+
+
+class RecordingMailbox(Mailbox):
+    """Also keeps each confirmation after an interruption."""
+
+    def opened(self, opened, *, again):
+        if again:
+            self.mark(opened)
 
 
 class Subscription(NamedTuple):
@@ -42,7 +50,7 @@ class Subscription(NamedTuple):
 
 
 async def subscribe(conn, *, lasting=True, stream="s"):
-    mailbox = Mailbox(100, 100_000, lambda: pytest.fail("it overflowed"))
+    mailbox = RecordingMailbox(100, 100_000, lambda: pytest.fail("it overflowed"))
     operation = Subscribe(stream, resolve_links=False)
     _, close = await conn._engine.subscriptions.open(operation, mailbox, None, lasting=lasting)
     return Subscription(mailbox, close)
@@ -154,17 +162,11 @@ async def test_old_consumer_that_is_dropped_waits_for_room_in_its_group(node):
         assert_nothing_left(conn)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("version", ["4.1.1", "26.1"])
-async def test_notices_that_were_taken_do_not_fill_the_buffer(node):
-    async with open_connection(node.settings.replace(live_buffer_events=1), connect=node.connect) as conn:
-        async with conn.subscribe_live("s") as events:
-            items = events.with_notices()
-            assert isinstance(await anext(items), StreamMissing)
-            for _ in range(MIN_MARKS + 1):
-                node.faults.kill_connections()
-                assert isinstance(await anext(items), Reconnected)
-        assert_nothing_left(conn)
+async def test_marks_that_were_taken_do_not_fill_the_mailbox():
+    mailbox = Mailbox(1, 1, lambda: pytest.fail("it overflowed"))
+    for _ in range(MIN_MARKS + 1):
+        mailbox.mark(CaughtUp())
+        assert await mailbox.take() == [CaughtUp()]
 
 
 # --- closing

@@ -20,14 +20,25 @@ from tests.support.following import (
     open_to_each,
     take,
 )
-from trio_extreme import AheadOfServer, CaughtUp, Credentials, Position, StreamMissing, open_connection
+from trio_extreme import (
+    AheadOfServer,
+    CaughtUp,
+    CheckpointBeyondEnd,
+    Credentials,
+    Position,
+    open_connection,
+)
 from trio_extreme.embedded import open_node
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
 
 def warnings(caplog):
-    return [entry.getMessage() for entry in caplog.records if "was the store reset" in entry.getMessage()]
+    return [
+        entry.getMessage()
+        for entry in caplog.records
+        if "waits for a server that has the checkpoint" in entry.getMessage()
+    ]
 
 
 async def send_end(peer, last, *, of_master=None):
@@ -46,9 +57,12 @@ async def send_end(peer, last, *, of_master=None):
 # --- streams
 
 
-async def test_a_checkpoint_past_the_end_is_reported_and_waited_for(caplog, peer):
+async def test_a_checkpoint_past_the_end_is_waited_for_until_events_would_be_skipped(caplog, peer):
     ops = Credentials("ops", "secret")
-    async with open_to_each(peer) as conn, followed(conn.subscribe("s", after=9, credentials=ops)) as consumer:
+    async with (
+        open_to_each(peer) as conn,
+        followed(conn.subscribe("s", after=9, on_ahead="wait", credentials=ops)) as consumer,
+    ):
         asked = await send_end(peer, 1)
         assert asked.credentials == ops
         assert asked.message == schema.ReadStreamEvents(
@@ -56,10 +70,10 @@ async def test_a_checkpoint_past_the_end_is_reported_and_waited_for(caplog, peer
         )
         await peer.confirm(1)
         assert consumer.seen == [AheadOfServer(9, 1), CaughtUp()]
-        # Events up to our checkpoint are skipped.
         await peer.push(2, 3, 4, 5, 6, 7, 8, 9)
         await peer.push(10, 11)
-        assert consumer.seen == [AheadOfServer(9, 1), CaughtUp(), 10, 11]
+        assert consumer.seen == [AheadOfServer(9, 1), CaughtUp()]
+        assert isinstance(consumer.error, CheckpointBeyondEnd)
     [warning] = warnings(caplog)
     assert "stream 's'" in warning
     assert "9" in warning
@@ -90,7 +104,7 @@ async def test_a_lagging_replica_is_ruled_out_by_asking_the_master_once(on_ahead
 )
 async def test_nothing_is_reported_if_the_master_cannot_be_asked(command, answer, peer):
     peer.always(READ_BACK, command, answer)
-    async with open_to_each(peer) as conn, followed(conn.subscribe("s", after=9, on_ahead="raise")) as consumer:
+    async with open_to_each(peer) as conn, followed(conn.subscribe("s", after=9)) as consumer:
         await peer.send_page(following=2, end=True, last=1)
         await peer.confirm(1)
         assert consumer.seen == [CaughtUp()]
@@ -98,7 +112,7 @@ async def test_nothing_is_reported_if_the_master_cannot_be_asked(command, answer
 
 async def test_it_is_reported_once_in_each_session(caplog):
     peers = [StreamServer() for _ in range(3)]
-    async with open_to_each(*peers) as conn, followed(conn.subscribe("s", after=9)) as consumer:
+    async with open_to_each(*peers) as conn, followed(conn.subscribe("s", after=9, on_ahead="wait")) as consumer:
         for peer in peers:
             await send_end(peer, 1)
             await peer.confirm(1)
@@ -113,14 +127,14 @@ async def test_the_check_is_repeated_after_lost_sessions():
     for peer in peers:
         peer.serve(1, then=(10,))
         peer.handlers[READ_BACK] = lambda request, peer=peer: peer.hang_up()
-    async with open_to_each(*peers) as conn, followed(conn.subscribe("s", after=9)) as consumer:
+    async with open_to_each(*peers) as conn, followed(conn.subscribe("s", after=9, on_ahead="wait")) as consumer:
         peers[5].always(READ_BACK, READ_BACK_COMPLETED, page([1], -1, end=True, last=1))
         await trio.sleep(10)
-        assert consumer.seen[-3:] == [AheadOfServer(9, 1), CaughtUp(), 10]
+        assert consumer.seen[-2:] == [AheadOfServer(9, 1), CaughtUp()]
 
 
 async def test_the_end_is_checked_in_a_session_that_begins_with_the_confirmation(peer, second):
-    async with open_to_each(peer, second) as conn, followed(conn.subscribe("s", after=9)) as consumer:
+    async with open_to_each(peer, second) as conn, followed(conn.subscribe("s", after=9, on_ahead="wait")) as consumer:
         await peer.send_page(end=True)
         await peer.receive(SUBSCRIBE)
         peer.hang_up()
@@ -130,7 +144,7 @@ async def test_the_end_is_checked_in_a_session_that_begins_with_the_confirmation
 
 
 async def test_a_page_prefetched_in_an_earlier_session_does_not_count_as_the_check(peer, second):
-    async with open_to_each(peer, second) as conn, followed(conn.subscribe("s"), pace=1) as consumer:
+    async with open_to_each(peer, second) as conn, followed(conn.subscribe("s", on_ahead="wait"), pace=1) as consumer:
         await peer.send_page(0, 1, 2)
         await peer.send_page(end=True)
         peer.hang_up()
@@ -144,9 +158,9 @@ async def test_a_page_prefetched_in_an_earlier_session_does_not_count_as_the_che
 # --- the log
 
 
-async def test_a_position_past_the_end_of_the_log_is_reported_and_waited_for(caplog, peer):
+async def test_a_position_past_the_end_of_the_log_is_waited_for_until_events_would_be_skipped(caplog, peer):
     position = Position(900, 900)
-    async with open_to_each(peer) as conn, followed(conn.subscribe_all(after=position)) as consumer:
+    async with open_to_each(peer) as conn, followed(conn.subscribe_all(after=position, on_ahead="wait")) as consumer:
         await peer.send_log_page()
         asked = (await peer.answer_next(READ_LOG, READ_LOG_COMPLETED, log_page([], 300, 300))).message
         assert (asked.commit_position, asked.prepare_position, asked.require_master) == (-1, -1, True)
@@ -155,20 +169,20 @@ async def test_a_position_past_the_end_of_the_log_is_reported_and_waited_for(cap
         await peer.confirm_log(250)
         assert consumer.seen == [AheadOfServer(position, Position(300, 300)), CaughtUp()]
         await peer.push(300, 900, 910)
-        assert consumer.seen[2:] == [910]
+        assert (consumer.numbers, type(consumer.error)) == ([], CheckpointBeyondEnd)
     assert len(warnings(caplog)) == 1
 
 
 async def test_the_head_of_the_log_is_not_past_its_end(conn):
     await append(conn, 3)
-    async with conn.subscribe_all(after=await conn.head(), on_ahead="raise") as events:
+    async with conn.subscribe_all(after=await conn.head()) as events:
         assert await take(events.with_notices(), 1) == [CaughtUp()]
 
 
 # --- another store at the same address
 
 
-async def test_a_reset_of_the_store_is_reported():
+async def test_a_reset_of_the_store_raises():
     is_reset = False
 
     async def connect(host, port):
@@ -187,25 +201,16 @@ async def test_a_reset_of_the_store_is_reported():
             old.faults.kill_connections()
             await trio.sleep(1)
             head = await conn.head()
-            assert consumer.seen[3:] == [CaughtUp(), NO_GAP, AheadOfServer(2, None), StreamMissing("s"), CaughtUp()]
-            assert of_log.notices == [
-                CaughtUp(),
-                NO_GAP,
-                AheadOfServer(last, Position(head.commit, head.prepare)),
-                CaughtUp(),
-            ]
-            await append(conn, 5)
-            await trio.sleep(1)
-            assert consumer.numbers == [0, 1, 2, 3, 4]
-            stored = [event.position.commit async for event in conn.read_all()]
-            assert of_log.numbers[3:] == [position for position in stored if position > last.commit]
+            assert (consumer.seen[3:], of_log.notices) == ([CaughtUp(), NO_GAP], [CaughtUp(), NO_GAP])
+            assert (consumer.error.ours, consumer.error.servers_last) == (2, None)
+            assert (of_log.error.ours, of_log.error.servers_last) == (last, Position(head.commit, head.prepare))
 
 
 async def test_truncation_past_the_end_is_not_reported(conn, node):
     """The next page begins at `$tb`, which must not be mistaken for our checkpoint."""
     await append(conn, 3)
     await conn.update_metadata("s", truncate_before=100)
-    async with followed(conn.subscribe("s", on_ahead="raise")) as consumer:
+    async with followed(conn.subscribe("s")) as consumer:
         await trio.sleep(1)
         node.faults.kill_connections()
         await trio.sleep(1)

@@ -1,4 +1,4 @@
-"""Live subscriptions: entering, overflows, and the gaps that reconnects leave."""
+"""Live subscriptions: entering, overflows and reconnects. test_live_outages.py has the gaps."""
 
 import pytest
 import trio
@@ -8,6 +8,8 @@ from tests.support.answers import Drop, confirmed, dropped, pushed
 from tests.support.following import (
     CONFIRMATION,
     DROPPED,
+    NO_GAP,
+    READ,
     SUBSCRIBE,
     UNSUBSCRIBE,
     StreamServer,
@@ -26,15 +28,11 @@ from trio_extreme import (
     DropReason,
     FrameTooLarge,
     ProtocolError,
-    Reconnected,
     StreamMissing,
     SubscriptionDropped,
 )
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-
-GAP = Reconnected(gap_possible=True)
-
 
 # --- entering
 
@@ -119,10 +117,11 @@ async def test_only_a_missing_stream_is_reported_as_missing(last_number, peer):
 
 
 async def test_an_overflow_with_the_confirmation_unsubscribes():
-    async with opened("live", settings=ANONYMOUS.replace(live_buffer_events=2), then=(5, 6, 7)) as live:
+    async with opened("live", settings=ANONYMOUS.replace(buffer_events=2), then=(5, 6, 7)) as live:
         await wait_all_tasks_blocked()
         assert live.peer.unsubscribed() == [live.correlation]
-        assert (await live.error()).reason is DropReason.OVERFLOW
+        live.peer.serve(7)
+        assert await live.items(3) == [5, 6, 7]
 
 
 async def test_an_oversized_event_with_the_confirmation_raises_in_the_loop(peer):
@@ -136,7 +135,7 @@ async def test_an_oversized_event_with_the_confirmation_raises_in_the_loop(peer)
 
 
 async def test_the_first_error_is_raised_although_the_buffer_overflows_after_it():
-    async with opened("live", settings=ANONYMOUS.replace(live_buffer_events=2, max_frame_size=1024)) as live:
+    async with opened("live", settings=ANONYMOUS.replace(buffer_events=2, max_frame_size=1024)) as live:
         await live.push(5, data=bytes(2000))
         await live.push(6, 7, 8)
         assert isinstance(await live.error(), FrameTooLarge)
@@ -145,32 +144,19 @@ async def test_the_first_error_is_raised_although_the_buffer_overflows_after_it(
 # --- the connection is lost, and comes back
 
 
-async def test_a_gap_is_reported_between_the_buffered_events_of_two_sessions(caplog, second):
+async def test_the_missed_events_come_between_the_buffered_ones_of_two_sessions(second):
     async with opened("live", second.serve(8, then=(9,))) as live:
         await live.push(5, 6)
         await live.peer.disconnect()
-        assert await live.items(4) == [5, 6, GAP, 9]
+        assert await live.items(6) == [5, 6, NO_GAP, 7, 8, 9]
         assert live.peer.unsubscribed() == []
-    # The gap is not logged if the consumer receives notices.
-    assert "events may be missing" not in caplog.text
-    assert second.unsubscribed() == [second.log[-2].correlation]
-    assert live.peer.log[-1].correlation != second.log[-2].correlation
+    assert second.unsubscribed() == [second.requests(SUBSCRIBE)[0].correlation]
 
 
-async def test_gaps_without_events_between_them_are_reported_once():
-    later = [StreamServer().serve(then=numbers) for numbers in ([10], [], [30])]
-    async with opened("live", *later, then=[0]) as live:
-        assert await live.items(1) == [0]
-        for peer in (live.peer, *later[:2]):
-            await peer.disconnect()
-        assert await live.items(4) == [GAP, 10, GAP, 30]
-        await assert_silent(live.events.with_notices())
-
-
-@pytest.mark.parametrize("expected", [[5], [GAP, 5]])
-async def test_a_reconnect_while_entering_is_a_gap_only_after_a_confirmation(expected, peer, second):
+@pytest.mark.parametrize("expected", [[5], [NO_GAP, 5]])
+async def test_a_reconnect_while_entering_is_reported_only_after_a_confirmation(expected, peer, second):
     def end_session(request):
-        if GAP in expected:
+        if NO_GAP in expected:
             # Both arrive in one chunk, before the entering task runs.
             peer.send_bytes(encode(CONFIRMATION, request.correlation, confirmed()) + b"\xff" * 21)
         else:
@@ -188,21 +174,10 @@ async def test_it_reopens_in_the_same_session_after_the_server_unsubscribes_it(c
         if chunks == 2:
             await wait_all_tasks_blocked()
         live.send(DROPPED, dropped(Drop.Unsubscribed))
-        live.peer.serve(then=(9,))
-        assert await live.items(4) == [5, 6, GAP, 9]
+        live.peer.serve(7, then=(8,))
+        assert await live.items(5) == [5, 6, NO_GAP, 7, 8]
         assert live.conn.statistics().reconnects == 0
         assert live.peer.unsubscribed() == []
-
-
-async def test_a_drop_in_one_chunk_with_a_later_confirmation_is_a_second_gap(second):
-    async with opened("live", second) as live:
-        live.peer.hang_up()
-        request = await second.receive(SUBSCRIBE)
-        drop = encode(DROPPED, request.correlation, dropped(Drop.Unsubscribed))
-        second.send_bytes(encode(CONFIRMATION, request.correlation, confirmed()) + pushed(request, 5) + drop)
-        second.serve(then=(9,))
-        assert await live.items(4) == [GAP, 5, GAP, 9]
-    assert second.commands().count(SUBSCRIBE) == 2
 
 
 # --- the next session does not confirm it at once
@@ -211,8 +186,9 @@ async def test_a_drop_in_one_chunk_with_a_later_confirmation_is_a_second_gap(sec
 async def reopening(first, second, consumer):
     """Cut the connection, and return the request that reopens the subscription."""
     first.hang_up()
+    await second.send_page(end=True, last=4)
     request = await second.receive(SUBSCRIBE)
-    assert consumer.seen == []
+    assert consumer.seen == [NO_GAP]
     return request
 
 
@@ -223,8 +199,8 @@ async def test_an_unanswered_reopening_is_retried_and_its_late_events_are_ignore
         assert trio.current_time() >= ANONYMOUS.attempt_timeout
         assert second.unsubscribed() == [request.correlation]
         second.send_bytes(pushed(request, 7))
-        await second.push(9)
-        assert consumer.seen == [GAP, 9]
+        await second.push(5)
+        assert consumer.seen == [NO_GAP, 5]
 
 
 @pytest.mark.parametrize(
@@ -237,8 +213,8 @@ async def test_a_refused_reopening_raises_in_the_loop(command, answer, kind, pee
         second.send(command, request.correlation, answer)
         await trio.sleep(60)
         assert isinstance(consumer.error, kind)
-        assert consumer.seen == []
-    assert second.commands() == [SUBSCRIBE]
+        assert consumer.seen == [NO_GAP]
+    assert second.commands() == [READ, SUBSCRIBE]
 
 
 async def test_an_invalid_later_confirmation_ends_the_subscription_and_its_session():
@@ -250,42 +226,6 @@ async def test_an_invalid_later_confirmation_ends_the_subscription_and_its_sessi
         assert isinstance(consumer.error, ProtocolError)
         assert conn.statistics().reconnects == 2
     assert third.commands() == []
-
-
-async def test_a_session_that_ends_in_one_chunk_with_a_later_confirmation_is_a_second_gap():
-    peers = [StreamServer() for _ in range(3)]
-    peers[0].serve()
-    peers[2].serve(then=(9,))
-    async with open_to_each(*peers) as conn, followed(conn.subscribe_live("s")) as consumer:
-        request = await reopening(peers[0], peers[1], consumer)
-        peers[1].send_bytes(encode(CONFIRMATION, request.correlation, confirmed()) + pushed(request, 7) + b"\xff" * 21)
-        await trio.sleep(1)
-        assert consumer.seen == [GAP, 7, GAP, 9]
-
-
-# --- leaving it, or the connection, meanwhile
-
-
-async def test_leaving_while_it_reopens_unsubscribes(second):
-    async with opened("live", second) as live:
-        live.peer.hang_up()
-        request = await second.receive(SUBSCRIBE)
-        await live.leave()
-        # The late confirmation is ignored.
-        second.send_bytes(encode(CONFIRMATION, request.correlation, confirmed()) + pushed(request, 5))
-        await trio.sleep(60)
-        assert second.unsubscribed() == [request.correlation]
-        assert live.conn.statistics().stray_frames == 2
-    assert second.commands() == [SUBSCRIBE, UNSUBSCRIBE]
-
-
-async def test_events_from_before_a_reconnect_count_towards_the_limit(second):
-    async with opened("live", second.serve(then=(8, 9, 10)), settings=ANONYMOUS.replace(live_buffer_events=3)) as live:
-        await live.push(5, 6)
-        await live.peer.disconnect()
-        assert await live.items(3) == [5, 6, GAP]
-        assert (await live.error()).reason is DropReason.OVERFLOW
-        assert len(second.unsubscribed()) == 1
 
 
 # --- faults of the embedded node
@@ -302,7 +242,7 @@ async def test_events_from_before_a_reconnect_count_towards_the_limit(second):
         ("pause", {"seconds": 100}),
     ],
 )
-async def test_it_survives_each_fault_and_reports_one_gap(conn, node, fault, options):
+async def test_it_survives_each_fault_without_a_gap(conn, node, fault, options):
     await append(conn, 1)
     async with conn.subscribe_live("s") as events:
         items = events.with_notices()
@@ -312,9 +252,9 @@ async def test_it_survives_each_fault_and_reports_one_gap(conn, node, fault, opt
         # After GOAWAY, the call goes on for a moment. Only the next one finds a new server, which may have other data.
         stays = node.settings.grpc and options == {"graceful": True}
         if not stays:
-            assert await take(items, 1) == [GAP]
+            assert await take(items, 1) == [NO_GAP]
         await append(conn, 2)
         assert await take(items, 2) == [3, 4]
         if stays:
-            assert await take(items, 1) == [GAP]
+            assert await take(items, 1) == [NO_GAP]
         await assert_silent(items)

@@ -1,7 +1,6 @@
-"""A live subscription reports a possible gap wherever the numbers of its stream jump, and nowhere else."""
+"""A live subscription reports a gap where the server skips events that cannot be read, and nowhere else."""
 
 from datetime import timedelta
-from itertools import count
 
 import pytest
 import trio
@@ -69,25 +68,17 @@ async def test_a_large_append_to_a_stream_with_max_count(conn, stored, caplog):
 
 
 @pytest.mark.parametrize("is_deleted_first", [False, True])
-@pytest.mark.parametrize(
-    ("skipped", "expected"),
-    [
-        (range(0), [1, 2, 3, 4, 5]),
-        (range(2), [GAP, 3, 4, 5]),
-        (range(1, 4, 2), [1, GAP, 3, GAP, 5]),
-        # Exactly one event is missing: before the events that arrive together, or among them.
-        (range(1), [GAP, 2, 3, 4, 5]),
-        (range(2, 3), [1, 2, GAP, 4, 5]),
-    ],
-)
-async def test_an_append_that_recreates_the_stream(node, conn, is_deleted_first, skipped, expected):
+@pytest.mark.parametrize("skipped", [range(0), range(2), range(1, 4, 2), range(1), range(2, 3)])
+async def test_the_skipped_events_of_an_append_that_recreates_the_stream_are_read(
+    node, conn, is_deleted_first, skipped
+):
     node.faults.delay_recreation(skipped=skipped)
     await (soft_delete(conn) if is_deleted_first else conn.append("prices", new_events(1)))
     async with conn.subscribe_live("prices") as events:
         if not is_deleted_first:
             await conn.delete_stream("prices", expected=ANY)
         await conn.append("prices", new_events(5))
-        assert await received(events) == expected
+        assert await received(events) == [1, 2, 3, 4, 5]
 
 
 @pytest.mark.parametrize("limits", [{}, {"max_count": 1}, {"truncate_before": 3}, {"max_age": timedelta(seconds=1)}])
@@ -149,21 +140,12 @@ async def test_a_jump_at_a_replaced_call_is_reported_once(node, conn, stored):
 
 
 @over_grpc
-async def test_a_recreation_is_no_gap_while_the_metadata_still_marks_the_stream_as_deleted(node, conn):
-    async def replace_metadata(_):
-        if next(reads) == 0:
-            await conn.delete_stream("prices", expected=ANY)
-        else:
-            # The first write recreates the stream, with another value.
-            for _ in range(2):
-                await conn.set_metadata("prices", StreamMetadata(truncate_before=1))
-
-    reads = count()
+async def test_a_recreation_that_hides_its_own_first_events_is_a_gap(conn):
+    await conn.set_metadata("prices", StreamMetadata(max_count=10))
     await soft_delete(conn)
     async with conn.subscribe_live("prices") as events:
-        before_reads(node, replace_metadata)
-        await conn.append("prices", new_events(1))
-        assert await received(events) == [1]
+        await conn.append("prices", new_events(99))
+        assert await received(events) == [GAP, *range(90, 100)]
 
 
 async def test_a_user_who_may_not_read_the_metadata_is_told_of_a_possible_gap(autojump_clock):
