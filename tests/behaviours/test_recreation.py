@@ -49,15 +49,13 @@ async def test_the_node_hides_the_stream_and_skips_pushes_until_the_fault_ends(n
     async with conn.subscribe_live(STREAM) as live:
         with node.faults.delay_recreation(skipped=range(1, 3)):
             await conn.append(STREAM, new_events(4))
-            # The events after a skipped one wait until the stream can be read.
-            assert await take(live, 1) == [1]
-            with trio.move_on_after(0.01):
-                pytest.fail(f"{await anext(live)} was not expected")
             with pytest.raises(StreamNotFound):
                 await conn.read_event(STREAM, 1)
             await trio.sleep(0.05)
             assert await conn.last_number(STREAM) == 4
-            assert await take(live, 3) == [2, 3, 4]
+            # The subscription reads the two that were not pushed.
+            assert live.statistics().buffered_events == 2
+            assert await take(live, 4) == [1, 2, 3, 4]
         await conn.delete_stream(STREAM, expected=ANY)
         await conn.append(STREAM, new_events(2))
         assert (await conn.read_event(STREAM, 6)).number == 6

@@ -245,13 +245,12 @@ async def test_a_position_past_the_end_is_reported_or_raised(filters):
     server = LogServer(["no"] * 5, filters=filters)
     position = Position(500, 0, inclusive=True)
     async with open_to(server) as conn:
-        async with followed(subscribe(conn, after=position)) as consumer:
+        async with followed(subscribe(conn, after=position, on_ahead="wait")) as consumer:
             await settle()
-            assert consumer.seen == [AheadOfServer(position, Position(50, 50)), Checkpoint(position), CaughtUp()]
-            # Nothing comes until the server has passed that position.
+            assert consumer.seen == [AheadOfServer(position, Position(50, 50)), CaughtUp()]
             await write(server, *["yes"] * 46)
-            assert consumer.seen[3:] == [500]
-        async with subscribe(conn, after=Position(900, 900), on_ahead="raise") as events:
+            assert (consumer.numbers, type(consumer.error)) == ([], CheckpointBeyondEnd)
+        async with subscribe(conn, after=Position(900, 900)) as events:
             with pytest.raises(CheckpointBeyondEnd):
                 await anext(events)
 

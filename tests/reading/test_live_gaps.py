@@ -139,15 +139,6 @@ async def test_a_jump_at_a_replaced_call_is_reported_once(node, conn, stored):
         assert await received(events) == [GAP, 4]
 
 
-@over_grpc
-async def test_a_recreation_that_hides_its_own_first_events_is_a_gap(conn):
-    await conn.set_metadata("prices", StreamMetadata(max_count=10))
-    await soft_delete(conn)
-    async with conn.subscribe_live("prices") as events:
-        await conn.append("prices", new_events(99))
-        assert await received(events) == [GAP, *range(90, 100)]
-
-
 async def test_a_user_who_may_not_read_the_metadata_is_told_of_a_possible_gap(autojump_clock):
     async with open_over_grpc() as (_, conn):
         await soft_delete(conn)

@@ -162,6 +162,19 @@ async def test_events_that_were_deleted_during_an_outage_are_a_gap(version):
 
 
 @both_protocols
+@pytest.mark.parametrize(("max_count", "expected"), [(9, [1, 2, 3]), (2, [GAP, 2, 3])])
+async def test_in_a_recreated_stream_only_new_events_can_be_a_gap(version, max_count, expected):
+    async with open_server(version) as (node, admin), (route := Route(node)).open() as conn:
+        await admin.append("prices", new_events(1))
+        await admin.delete_stream("prices", expected=ANY)
+        async with conn.subscribe_live("prices") as events:
+            async with route.down():
+                await admin.append("prices", new_events(3))
+                await admin.update_metadata("prices", max_count=max_count)
+            assert await received(events) == expected
+
+
+@both_protocols
 async def test_a_truncation_beyond_the_end_is_no_gap(version):
     async with open_server(version) as (node, admin), (route := Route(node)).open() as conn:
         await admin.append("prices", new_events(1))

@@ -131,7 +131,16 @@ class StreamServer(Peer):
             end = min(start + request.message.max_count, last + 1)
             self.send(READ_COMPLETED, request.correlation, page(range(start, end), end, end=end > last, last=last))
 
+        def read_back(request):
+            # A live subscription reads its last event again. Questions for the end wait for `receive`.
+            number = request.message.from_event_number
+            if number < 0:
+                self._put.send_nowait(request)
+            else:
+                self.send(READ_BACK_COMPLETED, request.correlation, page([number], number - 1, last=last))
+
         self.handlers[READ] = read
+        self.handlers.setdefault(READ_BACK, read_back)
         self.handlers[SUBSCRIBE] = lambda request: self.send_bytes(
             encode(CONFIRMATION, request.correlation, confirmed(last)) + pushed(request, *then)
         )
