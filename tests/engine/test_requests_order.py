@@ -4,7 +4,8 @@ import pytest
 import trio
 
 from tests.engine.scripting import READ, SEARCH, SOON, WRITE, finish, serve, start
-from tests.support.answers import confirm, event_read, written
+from tests.support.answers import event_read, written
+from tests.support.grouping import CONNECT, confirmed
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.lost import AT_ONCE, MUCH_LATER, asked, block_writer, lose, open_over, settle
 from tests.support.peer import Call, Peer
@@ -68,20 +69,20 @@ async def test_max_in_flight_admits_requests_in_order(nursery, peer, second):
             await calls[number].value()
 
 
-async def test_subscriptions_come_before_all_requests(nursery, peer, second):
-    """Subscriptions are sent first, then safe retries, then searches."""
+async def test_consumers_of_groups_come_before_all_requests(nursery, peer, second):
+    """Consumers join their groups first, then safe retries, then searches."""
     serve(second, READ, WRITE, SEARCH)
     async with open_over(peer, second, settings=SOON) as conn:
-        nursery.start_soon(confirm, peer)
-        async with conn.subscribe_live("live"):
+        for each in (peer, second):
+            each.always(CONNECT, Command.PERSISTENT_SUBSCRIPTION_CONFIRMATION, confirmed())
+        async with conn.subscribe_persistent("jobs", "g"):
             calls = [await call_number(nursery, conn, number) for number in range(3)]
             calls.append(await start(nursery, conn.append, "other", new_events(1), expected=ANY))
             await lose(peer)
             calls.append(await call_number(nursery, conn, 4))
-            nursery.start_soon(confirm, second)
             await finish(*calls)
     assert [request.command for request in asked(second)] == [
-        Command.SUBSCRIBE_TO_STREAM,
+        CONNECT,
         *(READ, WRITE, READ, READ),
         SEARCH,
         WRITE,

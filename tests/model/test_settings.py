@@ -30,8 +30,6 @@ DEFAULTS = {
     "max_frame_size": 64 * 1024 * 1024,
     "buffer_events": 1000,
     "buffer_bytes": 8 * 1024 * 1024,
-    "live_buffer_events": 10_000,
-    "live_buffer_bytes": 32 * 1024 * 1024,
     "page_size": 500,
     "first_page_size": 8,
 }

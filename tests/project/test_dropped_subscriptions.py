@@ -41,9 +41,10 @@ async def test_a_repeated_notice_about_the_end_is_accepted(dropping):
 
 async def test_a_possible_gap_is_not_accepted(dropping):
     await dropping.append("people", new_events(1))
+    await dropping.update_metadata("people", max_count=1)
     with unique_names():
         async with dropping.subscribe_live("people") as events:
-            await dropping.append("others", new_events(1))
+            await dropping.append("people", new_events(2))
             assert await take_items(events, 1) == [Reconnected(gap_possible=True)]
 
 

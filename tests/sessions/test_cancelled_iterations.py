@@ -207,7 +207,7 @@ async def test_across_reconnects(version, way, step, of_all):
 
 
 @each_step
-async def test_a_live_subscription_reports_its_gap(version, step, of_all):
+async def test_a_live_subscription_reports_its_reconnect(version, step, of_all):
     async with opened(version) as (node, conn), conn.subscribe_live("s") as events, trio.open_nursery() as nursery:
 
         async def break_it():
@@ -218,7 +218,7 @@ async def test_a_live_subscription_reports_its_gap(version, step, of_all):
 
         nursery.start_soon(break_it)
         seen = await collect(events.with_notices(), step, of_all=of_all)
-    assert seen == [6, 7, 8, Reconnected(gap_possible=True), 9, 10, 11]
+    assert seen == [6, 7, 8, Reconnected(gap_possible=False), 9, 10, 11]
 
 
 # --- changes of the connection

@@ -5,7 +5,9 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from tests.sessions.scripted import SETTINGS, answered, check_alive, open_in_turn, open_scripted, reply_to
-from tests.support.answers import Drop, appeared, dropped, pushed
+from tests.support import grouping
+from tests.support.answers import Drop, appeared, confirmed, dropped, pushed
+from tests.support.grouping import CONNECT
 from tests.support.helpers import assert_nothing_left
 from tests.support.lost import asked
 from tests.support.peer import Peer, encode
@@ -19,7 +21,7 @@ def confirm_each(peer):
 
     def confirm(request):
         requests.append(request)
-        peer.send(Command.SUBSCRIPTION_CONFIRMATION, request.correlation)
+        peer.send(Command.SUBSCRIPTION_CONFIRMATION, request.correlation, confirmed(-1))
 
     peer.handlers[Command.SUBSCRIBE_TO_STREAM] = confirm
     return requests
@@ -72,22 +74,22 @@ async def test_a_drop_ends_only_its_subscription(reason, error, autojump_clock):
 
 async def test_a_session_that_ends_with_its_handshake_leaves_subscriptions_to_the_next(autojump_clock):
     first, broken, good = Peer(), Peer(), Peer()
-    confirm_each(first)
-    requests = confirm_each(good)
+    for peer in (first, good):
+        peer.always(CONNECT, Command.PERSISTENT_SUBSCRIPTION_CONFIRMATION, grouping.confirmed())
     reply_to(
         broken, Command.PING, lambda peer, ping: peer.send_bytes(encode(Command.PONG, ping.correlation) + bytes(4))
     )
-    async with open_in_turn(first, broken, good) as conn, conn.subscribe_live("s"):
+    async with open_in_turn(first, broken, good) as conn, conn.subscribe_persistent("s", "g"):
         first.hang_up()
         await trio.sleep(10)
-        assert len(requests) == 1
+        assert len(good.requests(CONNECT)) == 1
 
 
 async def test_a_second_confirmation_is_ignored(autojump_clock):
     """It means nothing the second time: in one chunk with the first, and apart."""
 
     def confirm_twice(peer, request):
-        confirmation = encode(Command.SUBSCRIPTION_CONFIRMATION, request.correlation)
+        confirmation = encode(Command.SUBSCRIPTION_CONFIRMATION, request.correlation, confirmed(-1))
         peer.send_bytes(confirmation * 2 + pushed(request, 0))
 
     async with open_scripted() as (conn, peer):
@@ -158,7 +160,7 @@ async def test_events_in_one_chunk_with_the_confirmation(autojump_clock):
     """Pitfall 10."""
 
     def confirm_and_push(peer, request):
-        peer.send(Command.SUBSCRIPTION_CONFIRMATION, request.correlation)
+        peer.send(Command.SUBSCRIPTION_CONFIRMATION, request.correlation, confirmed(-1))
         for number in range(3):
             peer.send(Command.STREAM_EVENT_APPEARED, request.correlation, appeared(number))
         peer.send(Command.SUBSCRIPTION_DROPPED, request.correlation, dropped(Drop.NotFound))

@@ -6,7 +6,7 @@ import trio
 from tests.support.helpers import new_events
 from tests.support.listening import listen, run_for, running
 from tests.support.server import unique
-from trio_extreme import FanoutListener, Handlers, InvalidArgument, NewEvent, Park, Retry, Skip
+from trio_extreme import ANY, FanoutListener, Handlers, InvalidArgument, NewEvent, Park, Retry, Skip
 
 
 @pytest.fixture(params=["4.1.1", "26.1"])
@@ -76,8 +76,12 @@ async def test_a_plain_function_ends_a_fanout_listener(node, conn, seen, argumen
         async with running(FanoutListener(conn, "people", **options)):
             await conn.append("people", new_events(1))
             await trio.sleep(1)
-            node.faults.kill_connections()
-            await trio.sleep(10)
+            # The server does not push these events, and they are hidden before the listener can read them.
+            await conn.delete_stream("people", expected=ANY)
+            node.faults.delay_recreation(skipped=range(2))
+            await conn.append("people", new_events(3))
+            await conn.update_metadata("people", max_count=1)
+            await trio.sleep(20)
 
     with pytest.RaisesGroup(pytest.RaisesExc(InvalidArgument, match=f"{argument} must be a coroutine function")):
         await listen_and_disturb()
