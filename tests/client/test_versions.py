@@ -215,7 +215,7 @@ async def test_live_subscriptions_survive_a_restart(node, conn):
         await conn.append("other", new_events(1))
         assert (await next_item(log)).stream == "other"
         node.faults.restart(graceful=True)
-        assert await take_items(events, 1) == await take_items(log, 1) == [Reconnected(gap_possible=True)]
+        assert await take_items(events, 1) == await take_items(log, 1) == [Reconnected(gap_possible=False)]
         await conn.append("people", new_events(1))
         assert await take(events, 1) == await take(log, 1) == [3]
 
