@@ -10,6 +10,7 @@ from tests.support.following import (
     DROPPED,
     NO_GAP,
     READ,
+    READ_BACK,
     SUBSCRIBE,
     UNSUBSCRIBE,
     StreamServer,
@@ -151,6 +152,16 @@ async def test_the_missed_events_come_between_the_buffered_ones_of_two_sessions(
         assert await live.items(6) == [5, 6, NO_GAP, 7, 8, 9]
         assert live.peer.unsubscribed() == []
     assert second.unsubscribed() == [second.requests(SUBSCRIBE)[0].correlation]
+
+
+async def test_sessions_that_end_while_the_last_event_is_compared_do_not_end_it():
+    *broken, good = (StreamServer().serve(6) for _ in range(4))
+    for peer in broken:
+        peer.handlers[READ_BACK] = lambda request, peer=peer: peer.hang_up()
+    async with opened("live", *broken, good, then=(5,)) as live:
+        assert await live.numbers(1) == [5]
+        live.peer.hang_up()
+        assert await live.numbers(1) == [6]
 
 
 @pytest.mark.parametrize("expected", [[5], [NO_GAP, 5]])
