@@ -147,6 +147,18 @@ async def test_a_gap_stands_where_events_cannot_be_read(version, user):
 
 
 @both_protocols
+@pytest.mark.parametrize(("buffer_events", "expected"), [(2, [0, 1, GAP, 4]), (5, [0, 1, 2, 3, 4])])
+async def test_a_larger_buffer_keeps_events_that_the_stream_hides(version, buffer_events, expected):
+    async with open_server(version) as (node, admin), Route(node).open(buffer_events=buffer_events) as conn:
+        await admin.update_metadata("prices", max_count=1)
+        async with conn.subscribe_live("prices") as events:
+            for _ in range(5):
+                await admin.append("prices", new_events(1))
+                await trio.sleep(1)
+            assert await received(events) == expected
+
+
+@both_protocols
 async def test_events_that_were_deleted_during_an_outage_are_a_gap(version):
     async with open_server(version) as (node, admin), (route := Route(node)).open() as conn:
         await admin.append("prices", new_events(1))
