@@ -6,7 +6,7 @@ from unittest.mock import ANY
 
 import pytest
 
-from tests.cli.shell import InThread, Subprocess, numbered
+from tests.cli.shell import InThread, Server, Subprocess, numbered
 from tests.support.systems import needs_signals
 from trio_extreme import NewEvent
 
@@ -139,6 +139,20 @@ def test_watching_survives_a_restart_of_the_server(server):
     lost, failed, *_ = notices.partition("as they are written\n")[2].splitlines()
     assert "connecting again in" in lost
     assert f"attempt 1 to connect to {server.address} failed" in failed
+
+
+def test_a_reset_of_the_server_ends_it_with_a_remedy(server):
+    server.append("people", *numbered(3))
+    with watching("people") as command:
+        server.stop()
+        empty = Server(port=server.port)
+        try:
+            result = command.finish()
+        finally:
+            empty.stop()
+    assert result.code == 1
+    assert "it was reset or restored" in result.err
+    assert "Run the command again" in result.err
 
 
 def test_events_appended_while_offline_are_printed(server):

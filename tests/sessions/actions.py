@@ -194,7 +194,7 @@ async def subscribe_from_end(conn):
 
 async def subscribe_beyond_end(conn):
     """The master is asked."""
-    async with conn.subscribe(PEOPLE, after=100) as events:
+    async with conn.subscribe(PEOPLE, after=100, on_ahead="wait") as events:
         assert await anext(events.with_notices()) == AheadOfServer(100, SIZE - 1)
 
 

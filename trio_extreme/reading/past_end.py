@@ -44,7 +44,9 @@ class PastEndPolicy:
         """Raise `CheckpointBeyondEnd`, or return the notice for the consumer, if there is one."""
         notice = finding.notice
         if notice.ours == self.before_start:
-            logger.warning("the subscription to %s waits for its start, which is past the server's end", self._where)
+            last = "it has no events" if notice.servers_last is None else f"its last event is {notice.servers_last}"
+            msg = "the subscription to %s waits for its start, which is past the server's end; %s"
+            logger.warning(msg, self._where, last)
             return notice
         self.pending = finding
         self._server = server
