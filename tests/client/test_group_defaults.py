@@ -222,6 +222,19 @@ async def test_a_follower_denies_before_it_redirects():
                     pass
 
 
+async def test_a_group_on_all_begins_at_the_leaders_end_behind_a_lagging_follower():
+    async with open_cluster(version="26.1", port=None, random=Random(0)) as cluster:
+        leader = await cluster.wait_for_master()
+        await trio.sleep(10)
+        follower = cluster.replicas[0]
+        cluster.lag(follower, 60)
+        async with open_connection(settings_for(leader, "grpc", "admin"), connect=cluster.connect) as conn:
+            await conn.append("orders", new_events(5))
+            async with open_connection(settings_for(follower, "grpc", "admin"), connect=cluster.connect) as own:
+                await own.create_persistent(ALL, "g")
+            assert await drain_numbers(conn, ALL, of="orders") == [4]
+
+
 @each_protocol
 async def test_replicas_at_a_lagging_follower_create_one_group_at_the_leaders_end(version, protocol):
     created = []

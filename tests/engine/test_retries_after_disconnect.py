@@ -8,6 +8,7 @@ import trio
 
 from tests.engine.scripting import READ, SEARCH, WRITE, serve, start
 from tests.support.answers import NotHandled, event_read
+from tests.support.grouping import STORED
 from tests.support.kinds import KINDS, each, each_kind, of_kind, ready, send
 from tests.support.lost import AT_ONCE, asked, block_writer, lose, not_handled_by, open_over
 from tests.support.peer import Call, Peer
@@ -75,7 +76,7 @@ async def test_update_persistent_repeats_its_read_but_not_its_update(nursery):
     async with open_over(first, second, third) as conn:
         call = Call(nursery, conn.update_persistent, "s", "g", PersistentSettings())
         await first.receive(Command.READ_EVENT)
-        second.always(Command.READ_EVENT, Command.READ_EVENT_COMPLETED, event_read())
+        second.always(Command.READ_EVENT, Command.READ_EVENT_COMPLETED, event_read(data=STORED))
         await lose(first)
         await second.receive(Command.UPDATE_PERSISTENT_SUBSCRIPTION)
         await lose(second)

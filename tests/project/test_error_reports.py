@@ -344,7 +344,7 @@ async def test_an_update_of_a_group_that_is_cancelled_at_the_web_interface(autoj
         async with te.open_connection(settings, connect=connect) as conn:
             await conn.create_persistent("orders", "mailer")
             with trio.CancelScope() as limit, reported(trio.Cancelled):
-                await conn.ensure_persistent("orders", "mailer", update=True)
+                await conn.ensure_persistent("orders", "mailer", te.PersistentSettings(max_retry_count=1), update=True)
 
 
 async def test_a_task_that_has_caught_the_error_of_a_send_keeps_running(autojump_clock):
