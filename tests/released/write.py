@@ -74,7 +74,9 @@ AFTER = [
 ]
 """Events: stream, type, data, metadata, and whether they claim to be JSON."""
 METADATA = StreamMetadata(max_count=10, acl=Acl(read=("jane", "$ops")), custom={"owner": "Pera"})
-GROUP = PersistentSettings(start_from=START, max_retry_count=3, checkpoint_min_count=1, checkpoint_max_count=1)
+GROUP = PersistentSettings(
+    start_from=START, resolve_link_tos=False, max_retry_count=3, checkpoint_min_count=1, checkpoint_max_count=1
+)
 GROUP_COUNT = 6
 LISTENERS = {
     "stream": ("order-1", {}),
