@@ -203,6 +203,7 @@ def test_the_listed_commands_replace_the_initial_passwords_and_delete_nothing(mo
 
     use(move.new, lambda _, admin: admin.create_user("monitor", "secret"))
     use(move.new, lambda conn, _: conn.create_persistent("jobs", "own"))
+    monkeypatch.setattr("trio_extreme.embedded.requests.accounts._NOTICED_AFTER", 0)
     monkeypatch.setenv("TRIO_EXTREME_NEW_PASSWORD", "a-long-password")
     steps = steps_of(move.cut_over(), passwords=True)
     assert [step.startswith("# unless it is the target's own") for step in steps if " delete " in step] == [True] * 2

@@ -59,7 +59,7 @@ def test_a_repeated_restore_hides_and_protects_what_is_emitted_again(admin, serv
     else:
         server.call(lambda conn: conn.update_metadata("invoices", truncate_before=before, acl=Acl(read="hr")))
     backup = admin("export $all").out
-    assert admin("import --restore --url", other.admin_url, stdin=backup).code == (before is not None)
+    assert admin("import --restore --url", other.admin_url, stdin=backup).code == (1 if shown else 0)
     deploy(other)
     assert admin("import --restore --url", other.admin_url, stdin=backup).code == 0
     assert other.call(amounts) == shown
