@@ -261,10 +261,10 @@ async def test_the_denial_of_anything_but_a_stream_is_not_repeated():
         assert await uses.seconds_until_denied(conn.create_persistent, "s", "other") == 0
 
 
-@pytest.mark.parametrize(("way", "seconds"), [("direct", 0.25), ("proxy", 35)])
+@pytest.mark.parametrize(("way", "seconds"), [("direct", 0.25), ("proxy", 25)])
 async def test_another_node_that_starts_counts_only_if_ours_is_unknown(way, seconds):
     async with filled_cluster() as cluster:
-        cluster.lag(cluster.replicas[0], 20)
+        cluster.lag(cluster.replicas[0], 10)
         cluster.replicas[0].faults.restart()
         await trio.sleep(0.01)
         async with as_kate(cluster.master, way, cluster) as conn:
