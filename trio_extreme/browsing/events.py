@@ -52,6 +52,7 @@ def _describe_record(event: RecordedEvent, most: int | None) -> dict[str, Any]:
 def as_text(data: bytes, most: int | None = None, *, is_json: bool) -> tuple[str, bool]:
     """Return the first `most` bytes as text if they are printable, and else in hexadecimal. True means the latter."""
     shown = data[:most]
+    text: str | None
     try:
         text = shown.decode()
     except UnicodeDecodeError as error:
