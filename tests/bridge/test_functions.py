@@ -153,12 +153,18 @@ async def test_a_fanout_and_a_group_call_at_the_caller(face, server, settings, p
         places.note("group")
         group.stop()
 
+    def miss_an_event():
+        server.call(Node.cut_connections)
+        with blocking.open_connection(settings) as other:
+            other.append("news", new_events(2))
+            other.update_metadata("news", max_count=1)
+
     async with opened(face, settings) as conn:
         tenant.set("acme")
         group = face.module.GroupListener(conn, "people", "group", face.function(handle))
         await face.do(group.run())
-        fanout = face.module.FanoutListener(conn, "people", places.function("fanout", STOP), gap=face.function(gap))
-        await face.do(fanout.run(task_status=SimpleNamespace(started=lambda: server.call(Node.cut_connections))))
+        fanout = face.module.FanoutListener(conn, "news", places.function("fanout", STOP), gap=face.function(gap))
+        await face.do(fanout.run(task_status=SimpleNamespace(started=miss_an_event)))
     assert places == dict.fromkeys(["group", "gap", "fanout"], {(face.place(), "acme")})  # noqa: RUF024
     assert rest_of_group(settings) == ([1], [])
 

@@ -239,9 +239,9 @@ async def test_a_live_subscription_is_not_blamed_for_a_denial_of_long_ago():
             calls = fail(node, READ, 1, access_denied)
             node.faults.reset_call(READ)
             await trio.sleep(2)
-            assert len(calls) > 1
             await conn.append("s", new_events(1))
             assert (await anext(events)).number == number
+            assert len(calls) > 1
 
 
 @slow

@@ -8,7 +8,7 @@ import trio_extreme as te
 
 
 @asynccontextmanager
-async def following(subscription):
+async def following(subscription, *, acks=False):
     """Yield a list that receives the numbers of the events, and the names of the notices."""
     seen = []
 
@@ -16,7 +16,7 @@ async def following(subscription):
         async for item in items.with_notices():
             if not isinstance(item, te.StreamMissing):
                 seen.append(item.number if isinstance(item, te.Event) else type(item).__name__)
-            if isinstance(item, te.PersistentEvent):
+            if acks and isinstance(item, te.Event):
                 await items.ack(item)
 
     async with subscription as items, trio.open_nursery() as nursery:

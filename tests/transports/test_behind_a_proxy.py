@@ -64,7 +64,7 @@ async def test_subscriptions_wait_for_the_server(node, status, stream):
             following(conn.subscribe(stream)) as caught_up,
             following(conn.subscribe_all(filter=te.Filter.by_type("happened"))) as filtered,
             following(conn.subscribe_live(stream)) as live,
-            following(conn.subscribe_persistent(stream, "g")) as group,
+            following(conn.subscribe_persistent(stream, "g"), acks=True) as group,
         ):
             await trio.sleep(2)
             node.faults.restart(down=3)
