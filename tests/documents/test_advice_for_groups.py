@@ -12,7 +12,7 @@ async def numbers_after_five_seconds(conn, stream, group, **options):
         numbers.append(event.number)
 
     numbers = []
-    await conn.ensure_persistent(stream, group, PersistentSettings(start_from=START, resolve_link_tos=True))
+    await conn.ensure_persistent(stream, group, PersistentSettings(start_from=START))
     with trio.move_on_after(5):
         await GroupListener(conn, stream, group, handle, **options).run()
     return numbers

@@ -10,7 +10,7 @@ from tests.engine.scripting import NOT_AUTHENTICATED, fail_to_open
 from tests.support import grouping
 from tests.support.lost import AT_ONCE, open_over
 from tests.support.peer import ADMIN, ANONYMOUS, Network, Peer, answering, ignore, open_to
-from trio_extreme import GroupExists, open_connection
+from trio_extreme import GroupExists, PersistentSettings, open_connection
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
@@ -73,7 +73,7 @@ async def test_a_group_is_created_on_a_server_that_has_not_loaded_its_groups(exi
     answer = partial(peer.reply, message=result)
     peer.handlers[Command.CREATE_PERSISTENT_SUBSCRIPTION] = after(6, answer, ignore)
     with pytest.raises(GroupExists) if exists else nullcontext():
-        await conn.create_persistent("s", "g")
+        await conn.create_persistent("s", "g", PersistentSettings(start_from=0))
     assert trio.current_time() <= 8
 
 

@@ -8,7 +8,7 @@ from trio_extreme import END, START, ConsumerStrategy, InvalidArgument, Persiste
 
 # docs/internals/protocol.md, 3.10.
 DEFAULTS = {
-    "resolve_link_tos": False,
+    "resolve_link_tos": True,
     "start_from": END,
     "message_timeout": 30.0,
     "record_statistics": False,

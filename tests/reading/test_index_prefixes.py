@@ -24,7 +24,7 @@ from trio_extreme.embedded import open_node
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 ORDERS = Filter.by_stream("$idx-ce-order")
-FROM_START = PersistentSettings(start_from=START, resolve_link_tos=True)
+FROM_START = PersistentSettings(start_from=START)
 
 
 @pytest.mark.parametrize("version", GENERATIONS)
@@ -102,7 +102,7 @@ async def test_a_new_group_is_rejected_and_the_remedy_gets_the_events(method):
         open_connection(node.settings, connect=node.connect) as conn,
     ):
         await conn.append("order-1", NewEvent("Placed"))
-        with pytest.raises(InvalidArgument, match=r"\$ce-order with resolve_link_tos"):
+        with pytest.raises(InvalidArgument, match=r"a stream such as \$ce-order"):
             await getattr(conn, method)(ALL, "g", filter=ORDERS)
         assert await conn.ensure_persistent(ALL, "g")
         await getattr(conn, method)("$ce-order", "g", FROM_START)
