@@ -62,10 +62,10 @@ def _reading(cls: type, data: bytes) -> _Sides:
     return partial(recorded(cls.__name__, data).parse, cls), partial(TypeAdapter(cls).validate_json, data)
 
 
-def _reading_with_defaults(count: int) -> _Sides:
+def _reading_with_defaults(count: int, **other: str) -> _Sides:
     """The other side is the library too, with a class that has no defaults and so no check of spellings."""
     names = [f"field_number_{index}" for index in range(count)]
-    event = recorded("Placed", dict.fromkeys(names, "some value"))
+    event = recorded("Placed", dict.fromkeys(names, "some value") | other)
     optional = make_dataclass("Placed", [(name, str, "") for name in names])
     required = make_dataclass("Placed", [(name, str) for name in names])
     return partial(event.parse, optional), partial(event.parse, required)
@@ -90,6 +90,7 @@ def _works() -> dict[str, _Sides]:
         "`parse`: a quoted `Decimal` and a time": _reading(_Paid, NewEvent.of(paid).data),
         "`parse`: a bare `Decimal` beside 1,000 floats": _reading(_Measured, bare),
         "`parse`: 20 fields with defaults, compared with none": _reading_with_defaults(20),
+        "`parse`: the same with a key that no field reads": _reading_with_defaults(20, other="some value"),
         "`NewEvent.of`: a `Decimal` and a time": _writing(paid),
         "`NewEvent.of`: a `Decimal` beside 1,000 floats": _writing(measured),
         "`NewEvent.of`: 100 objects with three fields": _writing(_Placed([_Line("tea", 2, Decimal(3))] * 100)),

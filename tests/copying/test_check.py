@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 
 from tests.copying.helpers import EAGER, consume, events, read, scavenge
-from trio_extreme import Acl, NewEvent, PersistentSettings, StreamMetadata
+from trio_extreme import Acl, NewEvent, PersistentSettings
 
 
 async def texts(servers, **options):

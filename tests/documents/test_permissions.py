@@ -18,6 +18,7 @@ from trio_extreme import (
     Credentials,
     DeadLetter,
     Filter,
+    InvalidArgument,
     Listener,
     MemoryCheckpoints,
     NewEvent,
@@ -196,11 +197,10 @@ async def test_only_admins_hide_events_and_other_users_have_no_access(node, conn
     assert await types_in(conn, "order-1") == ["Placed", "Paid"]
 
 
-async def test_an_omitted_permission_stays_open_to_everyone(conn, follow_recipe):
-    await follow_recipe((" write_metadata=(),", ""))
-    await conn.append("order-1", [NewEvent("Placed"), NewEvent("Paid")])
-    await conn.set_metadata("order-1", StreamMetadata(truncate_before=1), credentials=INTERN)
-    assert await types_in(conn, "order-1") == ["Paid"]
+async def test_an_omitted_permission_is_rejected(conn, follow_recipe):
+    with pytest.raises(InvalidArgument, match="would leave write_metadata to everybody"):
+        await follow_recipe((" write_metadata=(),", ""))
+    assert not (await conn.get_default_acl()).user_streams
 
 
 async def test_the_recipe_of_a_second_service_leaves_the_first_running(node, follow_recipe):

@@ -26,7 +26,7 @@ from trio_extreme.wire import schema
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
-SEED = Settings(nodes=["s"], tls=False)
+SEED = Settings(nodes=["s"])
 
 
 def not_master(host="", port=0, *, secure=False):
@@ -283,7 +283,7 @@ async def test_persistent_commands_at_a_slave_go_to_the_master(nursery):
                 return await Web(nursery, {host: answer(documents)}).connect(host, port)
             return await cluster.connect(host, port)
 
-        settings = settings_of(cluster, nodes=[("s", 1)])
+        settings = settings_of(cluster, nodes=[("s", 1)], tls=False)
         async with open_connection(settings, connect=connect) as conn:
             await conn.append("orders", new_events(1))
             assert await anext(conn.changes()) == Connected(master.host, master.port)

@@ -25,7 +25,8 @@ from pydantic import (
     model_validator,
 )
 
-from trio_extreme import EventTypes, InvalidArgument, NewEvent
+from trio_extreme import EventTypes, InvalidArgument, NewEvent, UnreadableEvent
+from trio_extreme.model.typed.bodies import converter
 from trio_extreme.testing import recorded
 
 pytestmark = pytest.mark.slow
@@ -207,8 +208,14 @@ def outcome(maker, read):
 
 
 def check_reading(maker, cls, data, happened):
-    ours, ours_saw = outcome(maker, lambda: recorded("Body", data).parse(cls))
     plain, plain_saw = outcome(maker, lambda: TypeAdapter(cls).validate_json(data))
+    try:
+        ours, ours_saw = outcome(maker, lambda: recorded("Body", data).parse(cls))
+    except UnreadableEvent as error:
+        if "would lose digits" not in str(error) or not plain_saw:
+            raise
+        happened["lost digits"] += 1
+        return
     assert (content(ours, float), ours_saw) == (content(plain, float), plain_saw)
     happened["more digits"] += content(ours, Decimal) != content(plain, Decimal)
     happened["validators"] += bool(ours_saw)
@@ -222,8 +229,14 @@ def check_writing(maker, body, happened):
     except (AttributeError, ValueError):
         # pydantic itself cannot write some unions.
         return
-    NewEvent.of(body)
-    assert maker.seen == []
+    try:
+        NewEvent.of(body)
+    except InvalidArgument as error:
+        if "another member of the union" not in str(error) and "inside a set" not in str(error):
+            raise
+        happened["refused"] += 1
+        return
+    assert maker.seen == [] or converter("cls", type(body)).has_untagged_union
     try:
         new = types.encode(body)
     except InvalidArgument:

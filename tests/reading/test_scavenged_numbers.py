@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.helpers import new_events
 from tests.support.scavenged import scavenge
-from trio_extreme import EventNotFound, StreamMetadata, open_connection
+from trio_extreme import EventNotFound, open_connection
 from trio_extreme.embedded import open_node
 from trio_extreme.embedded.storage import reading
 
@@ -20,7 +20,7 @@ async def conn(request, autojump_clock):
     ):
         await conn.append("s", new_events(GONE + 3))
         await scavenge(conn, s=GONE)
-        await conn.set_metadata("s", StreamMetadata())
+        await conn.update_metadata("s", truncate_before=None)
         yield conn
 
 

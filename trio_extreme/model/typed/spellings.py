@@ -1,6 +1,6 @@
 """Finds stored keys such as `discountCents` for a field `discount_cents`, which would silently get its default.
 
-`Converter` checks every event. To search the JSON costs about half as much as to read it. So as long as the events of a
+`Converter` checks every event. To search the JSON costs up to half as much as to read it. So as long as the events of a
 class have no other keys at all, `Converter` lets pydantic prove that, which costs nearly nothing.
 """
 
@@ -77,7 +77,10 @@ def _make_pattern(records: Iterable[Shape]) -> re.Pattern[bytes]:
     right -= {key for record, each in wanted for key in right - set(_keys(record)) if _letters(key) == each}
     exact = _tree([[re.escape(letter) for letter in key] for key in right])
     loose = _tree([list(map(_any_case, each)) for _, each in wanted])
-    return re.compile(f'"(?!{exact}")[-_]*{loose}"\\s*:'.encode())
+    key = f'(?!{exact}")[-_]*{loose}"\\s*:'
+    # Most quotes begin no such key, and the test of one byte is much faster than a lookahead.
+    first = "".join(sorted({each[:1] for _, each in wanted}))
+    return re.compile(f'"[{re.escape(first + first.upper())}_-](?<=(?={key}).)'.encode())
 
 
 def _any_case(letter: str) -> str:
