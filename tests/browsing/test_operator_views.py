@@ -159,7 +159,9 @@ async def test_each_right_is_shown_with_where_it_is_set(version, grpc, autojump_
     )
     async with open_page(version, grpc=grpc, projections=False) as (_, conn, _, page):
         await conn.set_metadata("a", metadata)
-        await store_default_acl(conn, DefaultAcl(user_streams=Acl(read="x", write="web"), system_streams=Acl(read="$ops")))
+        await store_default_acl(
+            conn, DefaultAcl(user_streams=Acl(read="x", write="web"), system_streams=Acl(read="$ops"))
+        )
         shown = await view(page, "metadata?name=a")
         assert shown["limits"] == {"maxCount": "9223372036854775807", "maxAge": "3600", "truncateBefore": "0"}
         assert shown["stored"] == metadata.to_json().decode()
