@@ -1,6 +1,6 @@
 """Finds stored keys such as `discountCents` for a field `discount_cents`, which would silently get its default.
 
-`Converter` checks every event. To search the JSON costs up to half as much as to read it. So as long as the events of a
+`Converter` checks every event. To search the JSON costs about half as much as to read it. So as long as the events of a
 class have no other keys at all, `Converter` lets pydantic prove that, which costs nearly nothing.
 """
 
