@@ -104,6 +104,13 @@ async def test_only_what_a_program_removes_is_removed(conn, change, acl, truncat
     assert (stored.acl, stored.truncate_before) == (acl, truncate_before)
 
 
+async def test_no_permission_can_be_taken_out_of_the_default_acl_for_user_streams(conn):
+    await conn.set_default_acl(DefaultAcl(user_streams=CLOSED))
+    stored = await conn.get_default_acl()
+    with pytest.raises(InvalidArgument, match="would leave delete to everybody"):
+        await conn.set_default_acl(stored.replace(user_streams=CLOSED.replace(delete=None)))
+
+
 async def test_metadata_from_another_stream_or_an_earlier_time_removes_nothing(conn):
     await conn.update_metadata("s", acl=CLOSED)
     earlier = await conn.update_metadata("s", acl=None, truncate_before=None)
