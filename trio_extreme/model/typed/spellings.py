@@ -77,7 +77,10 @@ def _make_pattern(records: Iterable[Shape]) -> re.Pattern[bytes]:
     right -= {key for record, each in wanted for key in right - set(_keys(record)) if _letters(key) == each}
     exact = _tree([[re.escape(letter) for letter in key] for key in right])
     loose = _tree([list(map(_any_case, each)) for _, each in wanted])
-    return re.compile(f'"(?!{exact}")[-_]*{loose}"\\s*:'.encode())
+    key = f'(?!{exact}")[-_]*{loose}"\\s*:'
+    # Most quotes begin no such key, and the test of one byte is much faster than a lookahead.
+    first = "".join(sorted({each[:1] for _, each in wanted}))
+    return re.compile(f'"[{re.escape(first + first.upper())}_-](?<=(?={key}).)'.encode())
 
 
 def _any_case(letter: str) -> str:
