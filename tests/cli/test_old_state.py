@@ -71,3 +71,17 @@ def test_a_completed_projection_is_not_called_stopped(admin, monkeypatch):
     monkeypatch.setattr(Admin, "projection", look_up)
     result = admin("projection result $streams")
     assert (result.code, result.err) == (0, "")
+
+
+@pytest.mark.slow
+def test_a_deploy_keeps_emit_and_needs_a_choice_for_a_changed_query(admin):
+    def ensure(options="", query=QUERY):
+        return admin(f"projection ensure count - {options}", stdin=query)
+
+    assert [ensure(options).json()["result"] for options in ("--emit", "", "--no-emit")] == [
+        "created",
+        "unchanged",
+        "updated",
+    ]
+    ensure(query=f"{QUERY} // new").assert_fails(2, "--reset", "--no-reset")
+    assert ensure("--no-reset", f"{QUERY} // new").json()["result"] == "updated"
