@@ -201,6 +201,8 @@ def test_the_listed_commands_replace_the_initial_passwords_and_delete_nothing(mo
         async with open_admin(url_of(move.new, login=f"{login}:a-long-password")) as admin:
             await admin.projections()
 
+    for each in (move.old, move.new):
+        use(each, lambda _, admin: admin.create_user("shop", "secret"))
     use(move.new, lambda _, admin: admin.create_user("monitor", "secret"))
     use(move.new, lambda conn, _: conn.create_persistent("jobs", "own"))
     monkeypatch.setattr("trio_extreme.embedded.requests.accounts._NOTICED_AFTER", 0)

@@ -13,15 +13,15 @@ from trio_extreme.embedded import open_cluster, open_node
 def test_a_cluster_that_does_not_list_the_tcp_port_is_not_used(command):
     @asynccontextmanager
     async def scene():
-        async with open_cluster(port=None, version="23.10") as other, open_node(port=None, version="23.10") as ours:
+        async with open_cluster(port=None, version="26.1") as other, open_node(port=None, version="23.10") as ours:
             leader = await other.wait_for_master()
 
             async def connect(host, port):
-                if port == 7777:
+                if port == 1113:
                     return await ours.connect(host, ours.port)
                 return await other.connect(*((leader.host, leader.http_port) if port == 2113 else (host, port)))
 
             yield connect
 
-    result = simulate(scene, command, "--url", "eventstore://admin:changeit@db:7777")
-    result.assert_fails(2, "does not list the TCP port 7777", "set http_port")
+    result = simulate(scene, command, "--url", "eventstore://admin:changeit@db:1113")
+    result.assert_fails(2, "does not list the TCP port 1113", "set http_port")
