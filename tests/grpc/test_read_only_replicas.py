@@ -51,6 +51,15 @@ class Network:
         return as_kate(self._replica, "direct", self, mode="replica", **changes)
 
 
+@asynccontextmanager
+async def starting(listener):
+    """Run a listener during the block, without waiting for its start."""
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(listener.run)
+        yield
+        nursery.cancel_scope.cancel()
+
+
 async def grant_log_late(cluster):
     cluster.lag(cluster.nodes[-1], COPYING)
     async with as_admin(cluster.master, cluster.connect) as admin:
@@ -115,7 +124,7 @@ async def test_a_listener_keeps_waiting_while_the_leader_is_replaced(outage):
     seen = Seen()
     async with with_replica() as (cluster, _):
         await grant_log_late(cluster)
-        async with Network(cluster).open() as conn, te.run_listeners(listen(conn, seen, te.ALL)):
+        async with Network(cluster).open() as conn, starting(listen(conn, seen, te.ALL)):
             await trio.sleep(15)
             if outage:
                 cluster.replicas[0].faults.kill(outage)
@@ -128,7 +137,7 @@ async def test_the_previous_answer_counts_while_the_leader_cannot_be_reached():
     seen = Seen()
     async with with_replica() as (cluster, _):
         await grant_log_late(cluster)
-        async with Network(cluster).open() as conn, te.run_listeners(listen(conn, seen, te.ALL)):
+        async with Network(cluster).open() as conn, starting(listen(conn, seen, te.ALL)):
             await trio.sleep(5)
             cluster.master.faults.refuse()
             await trio.sleep(COPYING)

@@ -74,6 +74,15 @@ async def test_a_new_connection_is_patient_with_a_node_that_it_had_to_wait_for(w
             await uses.read_event(conn, None)
 
 
+async def test_a_new_connection_is_patient_with_a_node_that_was_slow_to_answer():
+    async with filled_node() as node:
+        node.faults.start_slowly(BUSY)
+        node.faults.restart()
+        node.faults.pause(3)
+        async with as_kate(node, "direct") as conn:
+            await uses.read_event(conn, None)
+
+
 async def test_a_new_connection_is_patient_with_a_node_that_is_still_catching_up():
     async with filled_cluster() as cluster:
         node = cluster.replicas[0]

@@ -36,6 +36,7 @@ def test_a_watch_that_overlooks_something_is_found_within_twenty_seeds(method):
 def test_believing_the_denial_of_a_stopping_server_is_found_within_twenty_seeds(monkeypatch):
     # These days restart their server so often that the wait for its start would also cover its next stop.
     monkeypatch.setattr("trio_extreme.grpc.node_starts.SETTLING", 0.25)
+
     def overlook(method, failure):
         return may_come_from_stop(method, failure) and failure.exception != "access-denied"
 
