@@ -3,14 +3,18 @@
 `FAR` is only a name here. Every connection goes to an embedded node, in memory or on the loopback interface.
 """
 
+from random import Random
+
 import pytest
 import trio
 
 from tests.bridge.conftest import server
 from tests.bridge.using import in_face
 from tests.support.apis import each_api
-from trio_extreme import Credentials, InvalidArgument, NewEvent, NotAuthenticated, Settings, open_admin, open_connection
+from trio_extreme import Credentials, InvalidArgument, NewEvent, Settings, open_admin, open_connection
+from trio_extreme.client.transports import transport_for
 from trio_extreme.embedded import open_cluster
+from trio_extreme.engine.nodes import Discovery
 
 __all__ = ["server"]
 
@@ -140,23 +144,20 @@ async def test_the_password_of_a_call_does_not_follow_a_redirect_to_another_mach
     assert f"sent to {FAR} unencrypted" in caplog.text
 
 
-async def test_a_web_interface_on_another_machine_gets_no_password(node):
-    sent = []
+@pytest.mark.parametrize(("tls", "logs_in"), [(None, False), (False, True)])
+async def test_gossip_on_another_machine_is_read_without_credentials(autojump_clock, tls, logs_in):
+    """A connection to a node on this machine also asks the other members of its cluster."""
 
-    async def connect(host, port):
-        stream = await node.connect(host, port)
-        if host == FAR:
-            send_all = stream.send_all
-            stream.send_all = lambda data: sent.append(bytes(data)) or send_all(data)
-        return stream
+    async def get_credentials():
+        calls.append(ADMIN)
+        return ADMIN
 
-    # The refusal of a password makes the library read the gossip.
-    settings = Settings(http_host=FAR, username="admin", password="wrong")
-    with pytest.raises(NotAuthenticated):
-        async with open_connection(settings, connect=connect):
-            pass
-    assert sent
-    assert b"authorization" not in b"".join(sent).lower()
+    calls = []
+    settings = Settings(nodes=[f"{FAR}:2113"], grpc=True, tls=tls, get_credentials=get_credentials)
+    async with open_cluster(port=None, version="22.10") as cluster:
+        await cluster.wait_for_master()
+        assert await Discovery(settings, Network(cluster), Random(0), transport_for(settings)).find()
+    assert bool(calls) is logs_in
 
 
 @pytest.mark.parametrize(
