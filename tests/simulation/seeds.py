@@ -30,10 +30,10 @@ FAILED_OVER_GRPC = {
 }
 
 FOUND_BY = {
-    "acked_by_the_targets_id": 11,
+    "acked_by_the_targets_id": 19,
     "acked_with_the_groups_name": 0,
-    "acks_lost_on_leaving": 87,
-    "acked_over_the_next_session": 67,
+    "acks_lost_on_leaving": 95,
+    "acked_over_the_next_session": 151,
     "limiter_leaks_with_each_reconnect": 0,
     "join_cancelled_before_its_answer": 0,
     "late_confirmation_ignored": 4,
