@@ -250,7 +250,7 @@ def test_a_hardened_database_needs_no_further_grant(database, start, shop, drive
     replica.until_at(0)
     replica.call("retry_dead_letters")
     # The three partitions without an event move together.
-    moved = "SELECT FROM trio_extreme_checkpoints WHERE name LIKE 'people%' AND checkpoint LIKE '%: 0@people'"
+    moved = "SELECT FROM trio_extreme_checkpoints WHERE name LIKE 'people%' AND checkpoint LIKE '%: 0@people;%'"
     replica.until(lambda: len(database.query(moved)) == 4)
 
 

@@ -6,7 +6,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from trio_extreme import Listener, NewEvent, PostgresCheckpoints, open_connection
+from trio_extreme import START, Listener, NewEvent, PostgresCheckpoints, open_connection
 from trio_extreme.embedded import open_node
 
 pytestmark = pytest.mark.postgres
@@ -22,7 +22,7 @@ async def listen(dsn):
     async with open_node(port=None) as node, open_connection(node.settings, connect=node.connect) as conn:
         written = await conn.append("sales", NewEvent("Sold"))
         for name in "first", "second":
-            listener = Listener(conn, "sales", handle, checkpoints=store, name=name)
+            listener = Listener(conn, "sales", handle, checkpoints=store, name=name, start=START)
             with trio.move_on_after(60) as scope:
                 async with trio.open_nursery() as nursery:
                     await nursery.start(listener.run)

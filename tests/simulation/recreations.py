@@ -84,7 +84,8 @@ class _RecreationDay(Day):
         random = self.random_source("writer", of=stream)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(subscribe)
-            nursery.start_soon(Listener(conn, stream, handle, checkpoints=MemoryCheckpoints()).run)
+            # The day itself must find a gap, which would otherwise stop the listener.
+            nursery.start_soon(Listener(conn, stream, handle, checkpoints=MemoryCheckpoints(), whole_history=False).run)
             for _ in range(ROUNDS):
                 if not await self._wait_for(stream, last, (subscribed, handled)):
                     break
