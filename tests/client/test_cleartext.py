@@ -3,6 +3,8 @@
 `FAR` is only a name here. Every connection goes to an embedded node, in memory or on the loopback interface.
 """
 
+from base64 import b64encode
+from contextlib import nullcontext
 from random import Random
 
 import pytest
@@ -11,7 +13,16 @@ import trio
 from tests.bridge.conftest import server
 from tests.bridge.using import in_face
 from tests.support.apis import each_api
-from trio_extreme import Credentials, InvalidArgument, NewEvent, Settings, open_admin, open_connection
+from trio_extreme import (
+    Credentials,
+    InvalidArgument,
+    NewEvent,
+    PersistentSettings,
+    ServerError,
+    Settings,
+    open_admin,
+    open_connection,
+)
 from trio_extreme.client.transports import transport_for
 from trio_extreme.embedded import open_cluster
 from trio_extreme.engine.nodes import Discovery
@@ -20,6 +31,7 @@ __all__ = ["server"]
 
 FAR = "es.example.com"
 ADMIN = Credentials("admin", "changeit")
+OPS = Credentials("ops", "changeit")
 USER = {"username": "admin", "password": "changeit"}
 
 
@@ -39,6 +51,24 @@ class Network:
     async def __call__(self, host, port):
         self.hosts.append(host)
         return await self._node.connect(host, port)
+
+
+class Tapped(trio.abc.SendStream):
+    """Adds a copy of what a stream sends to `sent`."""
+
+    def __init__(self, stream, sent):
+        self._stream = stream
+        self._sent = sent
+
+    async def send_all(self, data):
+        self._sent += data
+        await self._stream.send_all(data)
+
+    async def wait_send_all_might_not_block(self):
+        await self._stream.wait_send_all_might_not_block()
+
+    async def aclose(self):
+        await self._stream.aclose()
 
 
 async def get_token():
@@ -108,9 +138,11 @@ async def test_tls_that_is_turned_off_and_this_machine_are_allowed(node, setting
         assert await admin.users()
 
 
-async def test_a_node_or_cluster_in_memory_may_have_any_name(node):
+async def test_a_node_proxy_or_cluster_in_memory_may_have_any_name(node):
     async with open_admin(Settings(host=FAR, **USER), connect=node.connect) as admin:
         assert await admin.users()
+    async with open_connection(Settings(host=FAR, grpc=True, **USER), connect=node.faults.proxy().connect) as conn:
+        assert (await conn.append("$s", NewEvent("A"))).last == 0
     async with open_cluster(port=None) as cluster:
         settings = Settings(nodes=[f"{FAR}:2113"], endpoint_map=lambda _, port: (FAR, port), **USER)
         async with open_connection(settings, connect=cluster.connect) as conn:
@@ -158,6 +190,26 @@ async def test_gossip_on_another_machine_is_read_without_credentials(autojump_cl
         await cluster.wait_for_master()
         assert await Discovery(settings, Network(cluster), Random(0), transport_for(settings)).find()
     assert bool(calls) is logs_in
+
+
+@pytest.mark.parametrize("credentials", [None, OPS], ids=["of the connection", "of the call"])
+@pytest.mark.parametrize(("tls", "logs_in"), [(None, False), (False, True)])
+async def test_a_groups_page_on_another_machine_is_read_without_credentials(node, tls, logs_in, credentials):
+    """Over TCP, a user who is no admin finds a group's settings only on that page."""
+
+    async def connect(host, port):
+        stream = await node.connect(host, port)
+        return trio.StapledStream(Tapped(stream, sent), stream) if host == FAR else stream
+
+    sent = bytearray()
+    user = {} if credentials else {"username": OPS.login, "password": OPS.password}
+    settings = Settings(host="localhost", port=node.port, http_host=FAR, http_port=node.http_port, tls=tls, **user)
+    async with open_connection(settings, connect=connect) as conn:
+        await conn.create_persistent("s", "g", PersistentSettings(max_retry_count=7), credentials=ADMIN)
+        with nullcontext() if logs_in else pytest.raises(ServerError, match="nothing was changed"):
+            await conn.update_persistent("s", "g", PersistentSettings(message_timeout=60), credentials=credentials)
+    assert b"GET /subscriptions/s/g/info" in sent
+    assert (b64encode(b"ops:changeit") in sent) is logs_in
 
 
 @pytest.mark.parametrize(

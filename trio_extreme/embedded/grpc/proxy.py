@@ -15,6 +15,7 @@ from trio_extreme.embedded.network.fault_injection import FaultInjector
 from trio_extreme.embedded.network.memory import memory_connection
 from trio_extreme.embedded.web.connections import HttpConnections
 from trio_extreme.errors import refuse
+from trio_extreme.model.cleartext import in_memory
 
 
 class Backend(NamedTuple):
@@ -43,6 +44,7 @@ class Proxy:
         self._status = status
         self._nursery = nursery
 
+    @in_memory
     async def connect(self, host: str, port: int) -> trio.abc.Stream:  # noqa: ARG002 - it has one port
         """Open an in-memory stream to the proxy. Pass this method as `connect=`, with a gRPC address."""
         await trio.lowlevel.checkpoint()
