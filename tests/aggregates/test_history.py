@@ -106,7 +106,7 @@ async def test_a_command_counts_once_while_any_of_its_events_is_left(conn, optio
     await accounts.decide("a", deposit(1, 2), id="x")
     await limit(conn, truncate_before=1)
     assert (await accounts.decide("a", deposit(1, 2), id="x")).events == (Deposited(2),)
-    await limit(conn)
+    await conn.update_metadata("a", truncate_before=None)
     assert await accounts.load("a") == (Account([1, 2]), 1)
 
 
@@ -239,7 +239,12 @@ async def test_the_cache_drops_the_streams_that_were_not_used_for_longest(conn):
     assert read == [2, 2, 0, 19, 19, 0, 2, 0, 2]
 
 
-@pytest.mark.parametrize("lose", [partial(limit, truncate_before=2), delete], ids=["truncated", "deleted"])
+async def truncate_at_once(conn):
+    """With NO_STREAM, it is one request, like a delete."""
+    await conn.set_metadata("a", StreamMetadata(truncate_before=2), expected=NO_STREAM)
+
+
+@pytest.mark.parametrize("lose", [truncate_at_once, delete], ids=["truncated", "deleted"])
 async def test_events_that_go_between_two_pages_are_noticed(node, conn, lose):
     await fill(accounts_on(conn))
     node.faults.delay(1)

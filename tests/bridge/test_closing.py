@@ -45,6 +45,8 @@ async def test_a_refused_append_that_waits_for_its_retry_is_not_in_doubt(node, n
 @pytest.mark.parametrize("version", ["4.1.1"])
 async def test_a_change_of_an_admin_is_in_doubt(node, nursery):
     async with open_admin(node.settings, connect=node.connect) as admin:
+        # The first call checks the web port before it sends anything.
+        await admin.users()
         node.faults.pause()
         call = Call(nursery, admin.create_user, "jane", "secret")
         await wait_all_tasks_blocked()

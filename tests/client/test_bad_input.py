@@ -122,7 +122,7 @@ INVALID = {
     "subscribe_persistent": {
         **GROUP,
         "in_flight": invalid("in_flight must be from 1 to 2,147,483,647", [0, -1, 2**31, True]),
-        "on_error": invalid(r"on_error must be one of NakAction\.PARK, .* or None", ["PARK"]),
+        "on_error": invalid(r"on_error must be NakAction\.RETRY, NakAction\.PARK, NakAction\.STOP or None", ["PARK"]),
     },
     "create_persistent": GROUP_WITH_SETTINGS,
     "update_persistent": GROUP_WITH_SETTINGS,

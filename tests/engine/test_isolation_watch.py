@@ -50,7 +50,7 @@ class Scene:
         self.current = SimpleNamespace(session=self.session, leave=Mock(), credentials=None, reads=0)
         self.open_stream = AsyncMock()
         monkeypatch.setattr(isolation, "open_stream", self.open_stream)
-        self.watch = IsolationWatch(self.session, nodes, self.current, None)
+        self.watch = IsolationWatch(self.session, nodes, self.current, None, None)
 
     async def _next(self, seconds):
         self.intervals.append(seconds)

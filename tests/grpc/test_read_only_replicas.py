@@ -47,7 +47,7 @@ class Network:
         return await (self._proxy if host == "proxy" else self._cluster).connect(host, port)
 
     def open(self, **changes):
-        changes |= {"host": "proxy"} if self._way == "proxy" else {}
+        changes |= {"host": "proxy", "tls": False} if self._way == "proxy" else {}
         return as_kate(self._replica, "direct", self, mode="replica", **changes)
 
 

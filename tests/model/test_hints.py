@@ -14,11 +14,11 @@ from trio_extreme import (
 )
 
 
-def test_one_class_catches_the_five_errors_that_mean_try_again():
+def test_one_class_catches_the_six_errors_that_mean_try_again():
     values = {name: getattr(trio_extreme, name) for name in trio_extreme.__all__}
     found = {name for name, value in values.items() if isinstance(value, type) and issubclass(value, TemporaryError)}
-    five = {"ConnectionLost", "NotReady", "OperationTimedOut", "OutcomeUnknown", "TooManyConflicts"}
-    assert found == {"TemporaryError", *five}
+    six = {"ConnectionLost", "NotMaster", "NotReady", "OperationTimedOut", "OutcomeUnknown", "TooManyConflicts"}
+    assert found == {"TemporaryError", *six}
     assert issubclass(NotReady, ServerError)
     assert issubclass(OperationTimedOut, TimeoutError)
 

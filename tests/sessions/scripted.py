@@ -12,7 +12,13 @@ from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
 SETTINGS = Settings(
-    host="played", username="admin", password="changeit", first_attempts=1, reconnect_delay=0, max_reconnect_delay=1
+    host="played",
+    tls=False,
+    username="admin",
+    password="changeit",
+    first_attempts=1,
+    reconnect_delay=0,
+    max_reconnect_delay=1,
 )
 UNKNOWN_ID = b"nobody's id here"
 
