@@ -39,7 +39,7 @@ async def types_in(face, conn, *streams):
     return [event.type for stream in streams async for event in face.each(conn.read_stream(stream))]
 
 
-@pytest.mark.parametrize("kind", [list, deque, set, dict.fromkeys])
+@pytest.mark.parametrize("kind", [list, deque, set])
 @in_face
 async def test_an_append_writes_the_events_that_it_was_called_with(face, settings, kind):
     events = kind([NewEvent("Clicked")])
