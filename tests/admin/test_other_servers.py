@@ -185,7 +185,7 @@ def test_a_change_to_tcp_in_two_steps_keeps_the_web_port(settings, http_port):
 
 
 def tcp_url(port, options=""):
-    return f"eventstore://admin:changeit@db:{port}{options}"
+    return f"eventstore://admin:changeit@db:{port}?tls=false{options}"
 
 
 @pytest.mark.parametrize(("version", "port"), [("4.1.1", 1114), ("23.10", 1114), ("26.1", 1114), ("26.1", 1113)])
@@ -198,7 +198,7 @@ async def test_a_tcp_address_does_not_reach_another_server_at_the_default_web_po
 
 
 @pytest.mark.parametrize("version", ["4.1.1", "23.10"])
-@pytest.mark.parametrize("url", [tcp_url(1113), tcp_url(1114, "?http_host=db")])
+@pytest.mark.parametrize("url", [tcp_url(1113), tcp_url(1114, "&http_host=db")])
 async def test_a_tcp_address_reaches_its_own_server_without_a_delay(node, url):
     async with open_admin(url, connect=network({2113: web_of(node)})) as admin:
         with trio.fail_after(0.5):

@@ -156,7 +156,7 @@ async def test_calls_over_http(version, nursery):
     ]
     for call, index, answers, outcome in cases:
         server = WebServer(nursery, *answers)
-        async with open_admin("eventstore://admin:changeit@db?http_host=db", connect=server.connect) as admin:
+        async with open_admin("eventstore://admin:changeit@db?http_host=db&tls=false", connect=server.connect) as admin:
             assert await outcome_of(call(admin)) == outcome
         sent = [(one.method, *parts_of(one.target), one.body.decode() or None) for one in server.requests]
         assert (lines[index]["method"], *parts_of(lines[index]["path"]), lines[index]["body"]) in sent

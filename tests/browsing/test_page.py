@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from tests.support.grpc_nodes import open_over_grpc
+from tests.support.other_clients import create_as_other_clients
 from trio_extreme import ALL, START, Filter, NakAction, NewEvent, PersistentSettings, open_admin
 from trio_extreme.browsing import make_page, serve_page
 from trio_extreme.embedded import open_node
@@ -137,10 +138,11 @@ async def test_groups_are_shown_with_their_backlog(conn, page, autojump_clock):
     await conn.create_persistent("people", "mailers")
     (group,) = (await view(page, "groups"))["groups"]
     assert (group["stream"], group["group"], group["inFlight"], group["consumers"]) == ("people", "mailers", 0, 0)
+    await create_as_other_clients(conn, "people", "others")
     await conn.append("people", [NewEvent("Born") for _ in range(1000)])
     await conn.create_persistent("people", "readers", PersistentSettings(start_from=0))
-    # Servers do not say where a group without a checkpoint has begun at the end.
-    for group, behind, bound in ("mailers", 500, "at least"), ("readers", 1003, "at most"):
+    # Servers do not say where a group without a checkpoint has begun, if its start is stored as -1.
+    for group, behind, bound in ("mailers", 1000, "at most"), ("others", 500, "at least"), ("readers", 1003, "at most"):
         backlog = await view(page, f"backlog?stream=people&group={group}")
         assert (backlog["behind"], backlog["bound"]) == (behind, bound)
     await conn.append("people", NewEvent("Born"))

@@ -7,7 +7,7 @@ import trio
 
 from tests.cli.shell import run, run_on_terminal
 from tests.support.listening import running
-from trio_extreme import ALL, STOP, Listener, MemoryCheckpoints, NewEvent, Park
+from trio_extreme import ALL, STOP, Filter, Listener, MemoryCheckpoints, NewEvent, Park
 
 
 def listen(server, stream, until, *, bad=()):
@@ -107,7 +107,10 @@ def test_replayed_events_are_handled_again(cli, server):
     assert len(cli("parked jobs-parked").json_lines()) == 3
 
 
-@pytest.mark.parametrize(("options", "expected"), [({}, ("$>", 5)), ({"resolve_links": True}, ("Asked", 1))])
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [({}, ("$>", 5)), ({"resolve_links": True, "filter": Filter.by_stream("jobs")}, ("Asked", 1))],
+)
 def test_a_listener_to_all_gets_a_replayed_event_only_if_it_resolves_links(cli, server, options, expected):
     park(server)
     assert cli("parked jobs-parked replay 0 --to jobs").code == 0

@@ -89,6 +89,7 @@ def _settings(seed: int, number: int) -> Settings:
     }
     return Settings(
         host="node",
+        tls=False,
         username="admin",
         password="changeit",
         connection_name="simulation",
