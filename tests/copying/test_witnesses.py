@@ -53,13 +53,15 @@ async def test_a_checkpoint_of_a_third_server_is_rejected(servers, third):
     assert await store.load("it") == stored
 
 
-async def test_the_id_is_kept_if_the_target_lacks_the_event(servers):
+async def test_the_id_is_kept_if_the_event_is_truncated(servers, third):
     store = MemoryCheckpoints()
-    await servers.old.append("order-1", events("a"))
-    await servers.copy()
-    await servers.old.append("order-1", events("b"))
+    await servers.old.append("order-1", events(*"ab"))
     await run(servers.old, "order-1", store)
+    await servers.old.append("order-1", events("c"))
+    await servers.old.update_metadata("order-1", truncate_before=2)
+    await servers.cut_over()
     await move_checkpoints(servers.old, servers.new, store, ["it"])
-    await servers.new.append("order-1", events(*"cd"))
+    await third.append("order-1", events(*"def"))
     with pytest.raises(CheckpointError, match="another event"):
-        await run(servers.new, "order-1", store)
+        await run(third, "order-1", store)
+    assert await run(servers.new, "order-1", store) == 1

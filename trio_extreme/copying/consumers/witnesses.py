@@ -28,7 +28,7 @@ async def translate_witness(pair: Pair, stream: str, witness: Witness, checkpoin
     """Return the witness of a translated checkpoint. A copy keeps the ids of events, but not their places."""
     record, event = await _read(pair.target, stream, checkpoint)
     if record is None:
-        # A later copy may add the event.
+        # The event is hidden on the target, but its id still tells this log from another.
         keeps_place = witness.checkpoint == checkpoint and not any(entry.leaves_out for entry in pair.entries)
         return witness if keeps_place and not witness.origin else None
     origin = None if isinstance(checkpoint, Position) else origin_of(record, stream)
