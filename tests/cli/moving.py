@@ -43,16 +43,20 @@ class Move:
         self._backup.write_text(run("export $all --url", self.urls[0]).out, "utf-8")
         return run("import --restore", self._backup, "--url", self.urls[1], *options)
 
-    def mend(self, *options, deletes=False):
-        """Cut over, run the listed commands, and return them. With `deletes`, run the suggested deletions too."""
-        steps = steps_of(self.cut_over(*options))
+    def mend(self, *options, deletes=False, allows_stopped=False):
+        """Cut over, run the listed commands, and return them. With `deletes`, run the suggested deletions too.
+
+        With `allows_stopped`, a run may fail because the target lacks the streams of a stopped projection.
+        """
+        steps = steps_of(self.cut_over(*options), allows_stopped=allows_stopped)
         for step in steps:
             settle(self.new)
-            self.follow(step.removeprefix("# unless it is the target's own: ") if deletes else step)
+            line = step.removeprefix("# unless it is the target's own: ") if deletes else step
+            self.follow(line, allows_stopped=allows_stopped)
         settle(self.new)
         return steps
 
-    def follow(self, step):
+    def follow(self, step, *, allows_stopped=False):
         """Let `sh` run a listed line. It calls a script that records the command, which then runs in this process."""
         require(needs_sh)
         recorder = self._folder / "trio-extreme"
@@ -69,7 +73,8 @@ class Move:
             words = arguments.read_bytes().decode().split("\0")[:-1]
             result = run("", *words, stdin=recorder.with_suffix(".input").read_bytes())
             needs_other_client = is_incomplete(result) and "no command accepts that name" in result.err
-            assert result.code == 0 or step.endswith(" || true") or needs_other_client, (step, result.err)
+            may_fail = step.endswith(" || true") or needs_other_client or (allows_stopped and lacks_stopped(result))
+            assert result.code == 0 or may_fail, (step, result.err)
 
     def check(self, *options):
         """Return the differences by stream."""
@@ -128,7 +133,7 @@ def use(server, function):
     return trio.run(connected)
 
 
-def steps_of(result, *, passwords=False):
+def steps_of(result, *, passwords=False, allows_stopped=False):
     """Return the listed lines of a run, which may have failed because they are still to be run.
 
     Those for the standard users' passwords are left out by default, because they would lock a test out.
@@ -137,7 +142,8 @@ def steps_of(result, *, passwords=False):
     if not passwords:
         steps = [step for step in steps if " user reset-password " not in step]
         steps = steps[:-1] if steps and steps[-1].startswith("# last, because") else steps
-    assert result.code == 0 or (steps and is_incomplete(result)), result.err
+    may_fail = (steps and is_incomplete(result)) or (allows_stopped and lacks_stopped(result))
+    assert result.code == 0 or may_fail, result.err
     return steps
 
 
@@ -150,3 +156,8 @@ def without_passwords(result):
 def is_incomplete(result):
     """Return whether a cut-over or a restore has run to its end, and has failed because the target lacks something."""
     return result.code == 1 and re.search(r"^Error: the (cut-over|restore) is incomplete", result.err, re.MULTILINE)
+
+
+def lacks_stopped(result):
+    """Return whether a cut-over or a restore is incomplete, and names a stopped projection as a reason."""
+    return is_incomplete(result) and "is stopped, so the target will lack" in result.err

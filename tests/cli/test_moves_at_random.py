@@ -159,7 +159,7 @@ def change_and_mend(shop, move):
     if random.random() < 0.5:
         move.cut_over()
     assert_honest_check(move)
-    move.mend(deletes=True)
+    move.mend(deletes=True, allows_stopped=bool(shop.stopped))
     if found := assert_honest_check(move):
         assert all("is stopped; the cut-over names your choices" in text for text in found.values()), found
         for stream in found:

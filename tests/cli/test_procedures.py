@@ -13,6 +13,7 @@ from contextlib import closing
 from datetime import timedelta
 from pathlib import Path
 from unittest.mock import patch
+from urllib.parse import urlsplit
 
 import pytest
 import trio
@@ -104,8 +105,10 @@ class Operator:
         """Return the arguments of a command under a heading, without its pipes, and with the test's addresses."""
         section = (DOCS / page).read_text("utf-8").split(f"# {heading}\n")[1]
         words = shlex.split(re.findall(r"^ *trio-extreme ([^|<\n]*)", section, re.MULTILINE)[line])
-        urls = {"eventstore": url_of(self.old, grpc=False), "esdb": url_of(self.new)}
-        return [urls.get(word.partition("://")[0], word) for word in words]
+        old = url_of(self.old, grpc=False)
+        urls = {"production": old, "old": old, "new": url_of(self.new)}
+        # An unknown host raises, so that no command reaches a server other than the test's.
+        return [urls[urlsplit(word).hostname] if "://" in word else word for word in words]
 
     def run(self, words, stop_at=None, *, code=0, stdin=b""):
         """Run a command in this operator's manner. `stop_at` are the arguments for `interrupt`."""

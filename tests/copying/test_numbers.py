@@ -62,7 +62,7 @@ async def test_a_lifted_limit_shows_what_the_source_still_has_and_no_more(server
     await servers.old.update_metadata("kept", truncate_before=3)
     await servers.copy()
     for stream in ("lost", "kept"):
-        await servers.old.set_metadata(stream, StreamMetadata(acl=Acl(read="hr")))
+        await servers.old.update_metadata(stream, acl=Acl(read="hr"), truncate_before=None)
     await servers.copy()
     assert [await types(servers.new, stream) for stream in ("lost", "kept")] == ["de", "abcde"]
     assert await servers.new.get_metadata("kept") == StreamMetadata(acl=Acl(read="hr"))
