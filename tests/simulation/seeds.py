@@ -80,5 +80,5 @@ FOUND_BY = {
 }
 """The seed that finds each planted bug."""
 
-COVERING_DAYS = {"": [0, 53, 60, 78], "grpc": [0, 16, 18, 74]}
+COVERING_DAYS = {"": [0, 6, 53, 60, 78], "grpc": [0, 16, 18, 74]}
 """For each kind of day, seeds that have all its situations together."""

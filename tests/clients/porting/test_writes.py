@@ -197,10 +197,26 @@ METADATA = StreamMetadata(max_age=timedelta(seconds=900), max_count=5, acl=Acl(r
 def test_writing_metadata(store, official, conn):
     for state, expected in product(STATES, [StreamState.ANY, StreamState.NO_STREAM, 0]):
         theirs = partial(official.set_stream_metadata, metadata=DOCUMENT, current_version=expected)
-        ours = partial(conn.set_metadata, metadata=METADATA, expected=our_version(expected))
+        metadata = METADATA.replace(truncate_before=None) if state in ("truncated", "recreated") else METADATA
+        ours = partial(conn.set_metadata, metadata=metadata, expected=our_version(expected))
         assert store.effect(ours, state) == store.effect(theirs, state), (state, expected)
     with pytest.raises(InvalidArgument, match="StreamMetadata"):
         conn.set_metadata("order-1", DOCUMENT)
+
+
+def test_omitting_the_acl_and_the_truncation(store, official, conn):
+    def effect(write, metadata):
+        stream = store.new_stream("plain")
+        official.set_stream_metadata(stream, metadata={"$tb": 2, "$acl": {"$r": "shop"}})
+        write(stream, metadata=metadata)
+        return store.contents(stream)
+
+    row, metadata = find_row("set_stream_metadata"), StreamMetadata(max_count=5)
+    row.check(
+        theirs=effect(official.set_stream_metadata, {"$maxCount": 5}),
+        ours=effect(conn.set_metadata, metadata),
+        remedied=effect(conn.set_metadata, row.remedy(metadata=metadata)),
+    )
 
 
 def test_reading_metadata(store, official, conn):
