@@ -65,7 +65,7 @@ class Shop:
         self._mailed = set()
 
     async def set_up(self, conn, clock):
-        await conn.create_persistent(ORDERS, "mail", EAGER.replace(start_from=0))
+        await conn.create_persistent(ORDERS, "mail", EAGER.replace(start_from=0, resolve_link_tos=False))
         clock.days_ago = 60
         await conn.update_metadata("tokens", max_age=timedelta(days=30))
         await conn.append("tokens", NewEvent.json("Issued", "expired"))
@@ -137,7 +137,7 @@ class Shop:
         await Listener(conn, stream, handle, checkpoints=self.checkpoints).run()
 
     async def _mail(self, conn):
-        """The group gets links, which is the default, and parks the large orders."""
+        """The group gets the links themselves, and parks the large orders."""
         async with conn.subscribe_persistent(ORDERS, "mail") as consumer:
             async for link in consumer:
                 order = await self._follow(conn, link)
