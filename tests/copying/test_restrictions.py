@@ -54,7 +54,7 @@ async def test_a_cut_over_before_the_projection_says_that_it_has_to_be_repeated(
 
 async def test_a_projected_stream_without_its_usual_rights_is_for_admins_only(servers):
     await start(servers)
-    await servers.old.set_metadata("$ce-order", StreamMetadata(acl=None))
+    await servers.old.update_metadata("$ce-order", acl=None)
     await move(servers)
     assert await servers.new.get_metadata("$ce-order") == StreamMetadata()
 
