@@ -59,26 +59,26 @@ FOUND_BY = {
     "ended_by_chance": 0,
     "buffered_counts_as_delivered": 1,
     "old_mailbox_delivered_too": 1,
-    "inclusive_after_reconnect": 0,
+    "inclusive_after_reconnect": 1,
     "caught_up_twice": 0,
     "tombstone_ends_the_log": 23,
     "unbounded_mailbox": 0,
     "exclusive_after_checkpoint": 15,
     "checkpoint_before_its_events": 3,
     "pushes_not_filtered": 0,
-    "gap_not_reported": 100003,
+    "gap_not_reported": 11,
     "deaf_after_reconnect": 0,
     "resent_with_new_ids": 0,
-    "any_resent_without_looking": 11,
+    "any_resent_without_looking": 1,
     "no_stream_taken_for_a_number": 43,
     "committed_after_an_error": 0,
     "committed_in_doubt": 23,
     "any_commit_sent_again": 8,
     "written_to_a_transaction_twice": 104,
     "sent_for_the_cancelled": 0,
-    "doubt_forgotten": 0,
+    "doubt_forgotten": 5,
 }
 """The seed that finds each planted bug."""
 
-COVERING_DAYS = {"": [0, 53, 60, 78], "grpc": [0, 16, 18, 74]}
+COVERING_DAYS = {"": [0, 6, 53, 60, 78], "grpc": [0, 16, 18, 74]}
 """For each kind of day, seeds that have all its situations together."""
