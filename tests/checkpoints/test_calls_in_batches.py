@@ -73,7 +73,7 @@ async def test_an_event_that_a_later_model_rejects_reaches_no_model(shop):
 
     calls = set()
     untyped = model_of(shop, handle, "Placed")
-    untyped.on("Unknown")(shop.face.function(handle))
+    untyped.otherwise(shop.face.function(handle))
     events = [*placed(2), NewEvent.json("Unknown", {}), *placed(2), NewEvent.json("Placed", {}), *placed(2)]
     await apply(shop, events, untyped, model_of(shop, handle, types=EventTypes(Placed), strict=True), on_error=Skip())
     assert (calls, "".join(shop.notes())) == ({0, 1, 3, 4, 6, 7}, "001133446677")
