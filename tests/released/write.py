@@ -15,6 +15,7 @@ from contextlib import asynccontextmanager, closing, nullcontext
 from dataclasses import dataclass
 from decimal import Decimal
 from functools import partial
+from inspect import signature
 from operator import attrgetter
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -94,6 +95,12 @@ PARTITIONED = {
 }
 """A listener with partitions for each type of key."""
 SETUP = "CREATE TABLE IF NOT EXISTS handled (listener TEXT, type TEXT)"
+WITH_IDS = {
+    "stream": ("orders", {}),
+    "projection": ("links", {}),
+    "filtered": (ALL, {"filter": Filter.by_stream("orders")}),
+}
+"""A listener for each form of a checkpoint in format 4."""
 COUNTER = "fromStream('people').when({$init: () => ({count: 0}), $any: state => { state.count += 1 }})"
 
 
@@ -219,7 +226,7 @@ async def run_partitions(conn, dsn, until, *, stuck_at=None):
                 await db.execute("INSERT INTO handled VALUES (%s, %s)", [name, f"{event.type}@{event.stream}"])
 
         store = trio_extreme.PostgresCheckpoints(dsn, setup=SETUP)
-        listener = Listener(conn, ALL, handle, checkpoints=store, name=name, partitions=4, **options)
+        listener = Listener(conn, ALL, handle, checkpoints=store, name=name, start=START, partitions=4, **options)
         with trio.fail_after(TIMEOUT):
             async with trio.open_nursery() as nursery:
                 await nursery.start(listener.run)
@@ -288,6 +295,69 @@ async def copy(conn, folder):
         if move := getattr(trio_extreme.copying, "move_checkpoints", None):
             (folder / "moved.json").write_bytes((folder / "checkpoints.json").read_bytes())
             await move(conn, target, FileCheckpoints(folder / "moved.json"), list(LISTENERS))
+
+
+async def place_order(conn, type_, *, origin="12:-1"):
+    """Append an event, and a link to it like that of a projection. `origin` has that projection's id and epoch."""
+    written = await conn.append("orders", NewEvent(type_))
+    await conn.append("links", NewEvent("$>", b"%d@orders" % written.last, f'{{"$v":"{origin}:1:4"}}'.encode()))
+
+
+async def handled_by(name, conn, folder):
+    """Run a listener of `WITH_IDS` to the end, and return the types of its events."""
+
+    async def handle(event):
+        types.append(event.type)
+
+    types = []
+    stream, options = WITH_IDS[name]
+    await listen(conn, stream, handle, checkpoints=FileCheckpoints(folder / "ids.json"), name=name, **options)
+    return types
+
+
+async def store_ids(folder):
+    async with opened(folder / "ids.db", "26.1") as (_, conn):
+        await place_order(conn, "Placed")
+        for name in WITH_IDS:
+            await handled_by(name, conn, folder)
+
+
+async def end_with_error(store):
+    """Let a listener handle one event, and fail at the next. It leaves a status row, and its store leaves a trace."""
+
+    async def handle(event, db):
+        if event.number:
+            raise KeyError
+        await db.execute("INSERT INTO handled VALUES ('orders', 'Placed')")
+
+    async with open_node(version="26.1") as node, open_connection(node.settings) as conn:
+        await conn.append("orders", [NewEvent("Placed"), NewEvent("Paid")])
+        listener = Listener(conn, "orders", handle, checkpoints=store, start=START)
+        with trio.fail_after(TIMEOUT), pytest.raises(KeyError):
+            async with trio_extreme.run_listeners(listener) as running:
+                await running.wait()
+
+
+async def store_failure(folder):
+    await end_with_error(SqliteCheckpoints(folder / "failure.db", setup=SETUP))
+
+
+async def store_failure_in_postgres(folder):
+    """The trace is a view in `public`, and a comment on any other schema."""
+    with running_postgres() as server:
+        for schema in ("people", "public"):
+            await end_with_error(trio_extreme.PostgresCheckpoints(server.dsn, schema=schema, setup=SETUP))
+        await dump(server, folder / "failure.sql")
+
+
+async def store_searched_copy(folder):
+    """Copy a program's stream whose name begins with `$`. The list `$copy-searched` says that none is missing."""
+    async with (
+        opened(folder / "searched-source.db", "26.1") as (_, source),
+        opened(folder / "searched-target.db", "26.1") as (_, target),
+    ):
+        await source.append("$audit", NewEvent("Opened"))
+        await cut_over(source, target)
 
 
 async def cut_over(source, target):
@@ -416,9 +486,16 @@ async def react(conn, amount):
     return [await decide(), await decide(purpose="fee"), *await both(cause=cause, purpose="share")]
 
 
+async def write_formats_of_0_15(folder):
+    if "whole_history" in signature(Listener).parameters:
+        for store in (store_ids, store_failure, store_failure_in_postgres, store_searched_copy):
+            await store(folder)
+
+
 async def write(folder):
     is_since_0_4 = hasattr(getattr(trio_extreme, "Aggregates", None), "decide_with")
     is_since_0_9 = hasattr(Listener, "catch_up")
+    await write_formats_of_0_15(folder)
     if hasattr(trio_extreme, "Aggregates"):
         async with opened(folder / "commands.db", "26.1") as (_, conn):
             await deposit(conn, 30)
