@@ -29,6 +29,7 @@ WARM_UP = 10
 
 _SETUP = [
     *[f"DROP TABLE IF EXISTS {table}" for table in ("sales", "progress", "trio_extreme_checkpoints")],
+    "DROP VIEW IF EXISTS trio_extreme_checkpoints_existed",
     "CREATE TABLE sales (item INTEGER PRIMARY KEY, many INTEGER)",
     "CREATE TABLE progress (name TEXT PRIMARY KEY, number INTEGER)",
     "INSERT INTO progress VALUES ('sales', -1)",
