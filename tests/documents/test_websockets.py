@@ -138,16 +138,40 @@ def test_a_stalled_client_does_not_block_the_other_and_is_disconnected_when_its_
     run(scenario)
 
 
-def test_all_clients_are_disconnected_when_the_listener_may_have_missed_events(run, feed, event_store_server):
+def test_clients_stay_connected_through_an_outage_and_miss_no_event(run, feed, event_store_server):
     async def scenario(conn, first, second):
         event_store_server.call(lambda node: node.faults.kill_connections())
+        await conn.append("orders", NewEvent("OrderPlaced"))
+        assert await first.receive() == await second.receive() == {"number": 0, "type": "OrderPlaced"}
+        assert len(feed.clients) == 2
+
+    run(scenario)
+
+
+def test_all_clients_are_disconnected_when_the_listener_has_missed_events(run, feed, monkeypatch):
+    async def broadcast_later(event):
+        await resumed.wait()
+        await broadcast(event)
+
+    async def scenario(conn, first, second):
+        # The events that do not fit into the listener's buffer are hidden before it can read them.
+        await conn.update_metadata("orders", max_count=1)
+        for _ in range(20):
+            await conn.append("orders", NewEvent("OrderPlaced"))
+        resumed.set()
         await asyncio.gather(first.endpoint, second.endpoint)
         assert feed.clients == {}
 
         reconnected = await Client.connect(feed.app)
-        await conn.append("orders", NewEvent("OrderPlaced"))
-        assert (await reconnected.receive())["number"] == 0
+        await conn.append("orders", NewEvent("OrderShipped"))
+        while (message := await reconnected.receive())["type"] == "OrderPlaced":
+            pass
+        assert message == {"number": 20, "type": "OrderShipped"}
 
+    resumed = asyncio.Event()
+    broadcast = feed.broadcast
+    feed.broadcast = broadcast_later
+    monkeypatch.setenv("TRIO_EXTREME_BUFFER_EVENTS", "5")
     run(scenario)
 
 
