@@ -86,7 +86,7 @@ async def test_replicas_outlast_a_patch_that_is_longer_than_their_timeout(shop, 
         await trio.sleep(3)
         assert handled(dsn) == {"order-0": [0]}
 
-    await shop.listener(partitions=partitions).rebuild(partial(record, []))
+    await shop.listener(partitions=partitions, start=START).rebuild(partial(record, []))
     listener, script = (
         shop.listener(checkpoints=PostgresCheckpoints(dsn, timeout=2), partitions=partitions) for _ in "ab"
     )

@@ -25,6 +25,7 @@ from trio_extreme import (
     Retry,
     Skip,
     SqliteCheckpoints,
+    open_connection,
 )
 from trio_extreme.checkpoints import DatabaseUnavailable
 
@@ -269,10 +270,16 @@ async def test_caught_up_that_hangs_is_named(conn, logged, seen):
     assert logged() == ["listener 'people' has waited 60 s for its function caught_up"]
 
 
-async def test_gap_that_hangs_is_named(conn, node, logged, seen):
-    async with running(FanoutListener(conn, "people", seen, gap=hang)):
-        node.faults.kill_connections()
-        await trio.sleep(70)
+async def test_gap_that_hangs_is_named(conn, node, logged):
+    # The events that do not fit into the buffer are hidden before the slow listener can read them.
+    await conn.update_metadata("people", max_count=1)
+    async with (
+        open_connection(node.settings.replace(buffer_events=5), connect=node.connect) as small,
+        running(FanoutListener(small, "people", Seen(seconds=lambda _: 1), gap=hang)),
+    ):
+        for event in new_events(20):
+            await conn.append("people", event)
+        await trio.sleep(90)
     assert logged()[1:] == ["the listener to 'people' has waited 60 s for its function gap"]
 
 
