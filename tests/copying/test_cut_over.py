@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from tests.copying.helpers import EAGER, consume, events, read, scavenge
-from tests.support.other_clients import create_as_other_clients
 from tests.support.checkpoint_texts import without_id
+from tests.support.other_clients import create_as_other_clients
 from trio_extreme import (
     ALL,
     ANY,
