@@ -9,7 +9,7 @@ import trio_extreme
 
 PACKAGE = Path(trio_extreme.__file__).parent
 PUBLIC = ["__main__", "aio", "blocking", "checkpoints.django", "checkpoints.sqlalchemy", "telemetry", "testing"]
-PUBLIC += ["testing.aio", "testing.blocking"]
+PUBLIC += ["former_pickles", "testing.aio", "testing.blocking"]
 
 
 def found_from(*modules):
