@@ -192,6 +192,12 @@ def test_a_role_that_does_not_own_its_schema_starts_without_a_trace(work, dsn, i
 
 
 @pytest.mark.postgres
+async def test_a_setup_that_commits_leaves_the_trace_too(dsn):
+    await PostgresCheckpoints(dsn, schema="people", setup=f"BEGIN; {SETUP}; COMMIT").load("people")
+    assert query(dsn, COMMENT) == [(f"This schema needs its table {TABLE}.",)]
+
+
+@pytest.mark.postgres
 def test_a_database_that_forbids_views_starts_without_a_trace(work, dsn):
     query(dsn, "CREATE FUNCTION forbid() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'no'; END $$")
     query(dsn, "CREATE EVENT TRIGGER forbid ON ddl_command_start WHEN TAG IN ('CREATE VIEW') EXECUTE FUNCTION forbid()")
