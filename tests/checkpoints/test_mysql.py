@@ -14,7 +14,7 @@ from tests.checkpoints.models import ROWS
 from tests.checkpoints.shop import LIVE, OFFLINE, PARK, Shop, settings
 from tests.documents.upgrade_steps import code_in_step
 from tests.support.postgres import PASSWORD
-from trio_extreme import CheckpointError, blocking
+from trio_extreme import START, CheckpointError, blocking
 from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints
 
 __all__ = ["settings"]
@@ -241,7 +241,7 @@ def test_the_upgrade_step_separates_names_that_differ_in_case(driver, start, sho
 
     def rebuild(name):
         store = SqlAlchemyCheckpoints(create_engine(mariadb.url.replace("://", "+pymysql://"), poolclass=NullPool))
-        script = blocking.Listener(conn, "people", blocking.Handlers(), checkpoints=store, name=name)
+        script = blocking.Listener(conn, "people", blocking.Handlers(), checkpoints=store, name=name, start=START)
         script.rebuild(lambda db: db.execute(text(f"DELETE FROM {tables[name]}")))  # noqa: S608 - our own
 
     def rows():

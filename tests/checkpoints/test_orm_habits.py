@@ -16,7 +16,7 @@ from tests.checkpoints.drivers import ALCHEMY, DRIVERS, Alchemy, each_driver, in
 from tests.checkpoints.models import SETUP, SqliteModel
 from tests.checkpoints.orm import INSERT, SQLITE, Base, Line, Order, Seen, plain, sessions_of
 from tests.checkpoints.shop import settings, shop, start
-from trio_extreme import CheckpointError, DeadLetter, Retry, Skip, blocking
+from trio_extreme import START, CheckpointError, DeadLetter, Retry, Skip, blocking
 from trio_extreme.checkpoints.django import DjangoCheckpoints
 from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints
 
@@ -393,7 +393,7 @@ def test_a_rebuild_leaves_the_callers_manual_transaction_alone(driver, settings,
     with closing(own), blocking.open_connection(settings) as conn:
         own.set_autocommit(False)
         own.cursor().execute("INSERT INTO seen VALUES (7)")
-        listener = blocking.Listener(conn, "people", lambda *_: None, checkpoints=DjangoCheckpoints(alias))
+        listener = blocking.Listener(conn, "people", lambda *_: None, checkpoints=DjangoCheckpoints(alias), start=START)
         listener.rebuild(lambda _: None)
         own.commit()
     assert shop.rows() == [7]

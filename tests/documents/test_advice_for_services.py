@@ -12,7 +12,7 @@ from tests.documents.versioned import block_with, edited, run_command
 from tests.listeners.dead_letters.bank import SETUP
 from tests.support.postgres import dsn, postgres, query
 from tests.support.two_replicas import Service, postgres_service, service
-from trio_extreme import Handlers, NewEvent, PostgresCheckpoints, ReadModelVersion, aio, blocking, run_listeners
+from trio_extreme import START, Handlers, NewEvent, PostgresCheckpoints, ReadModelVersion, aio, blocking, run_listeners
 
 __all__ = ["dsn", "postgres", "postgres_service", "service"]
 
@@ -61,8 +61,14 @@ UPSERT = "INSERT INTO sales VALUES ('tea', 1) ON CONFLICT (item) DO UPDATE SET m
 
 
 def copy_for(table, page):
-    """Return the example of a guide as a second team would adapt it, with its own word for `sales`."""
-    return block_with("def make_listener", "python", page).replace("sales", table)
+    """Return the example of a guide as a second team would adapt it, with its own word for `sales`.
+
+    The second service says that it is new, as the error of its first start tells it to.
+    """
+    source = block_with("def make_listener", "python", page).replace("sales", table)
+    if table == TABLES[0]:
+        return source
+    return "from trio_extreme import START\n" + edited(source, ("batch=500", "batch=500, start=START"))
 
 
 @pytest.fixture
@@ -142,7 +148,7 @@ async def test_a_model_keeps_its_rows_when_its_own_listener_is_retired(event_sto
     combined = Handlers.all(service.handlers, sales)
     query(dsn, "CREATE TABLE sales (stream TEXT, number INTEGER)")
     await service.work(sales, name="sales")
-    await service.work()
+    await service.work(start=START)
     async with service.deployed(combined) as listener:
         await service.write()
         await service.catch_up(listener)
