@@ -254,7 +254,8 @@ def test_the_upgrade_step_separates_names_that_differ_in_case(driver, start, sho
         shop.append(2)
         run_until(name, last)
     assert rows() == [[0, 1], [2, 3]]
-    shop.query(*code_in_step("differ only in case"))
+    statement, _ = code_in_step("differ only in case")
+    shop.query(statement)
     with blocking.open_connection(settings) as conn:
         for name in tables:
             rebuild(name)
