@@ -90,6 +90,21 @@ async def test_conflicts_end_after_twenty_attempts_with_pauses(conn, accounts):
     assert await changes_in(conn) == [1] * 20
 
 
+@pytest.mark.slow
+async def test_too_many_conflicts_are_no_outage_for_the_next_command(conn, accounts, nursery, monkeypatch):
+    async def disturbed(_):
+        if not queued:
+            queued.append(nursery.start_soon(accounts.decide, "a", deposit(5)))
+        await conn.append("a", TYPES.encode(Deposited(1)))
+        return [Withdrawn(1)]
+
+    queued = []
+    monkeypatch.setattr("trio_extreme.aggregates.commands.wait_out", None)
+    with pytest.raises(TooManyConflicts):
+        await accounts.decide("a", disturbed)
+    assert (await accounts.decide("a", deposit(7))).state.changes == [*[1] * 20, 5, 7]
+
+
 @pytest.mark.server
 async def test_a_refusal_stores_nothing_and_is_decided_again(conn, accounts):
     with pytest.raises(Overdrawn):

@@ -152,3 +152,18 @@ async def test_executemany_takes_each_row_of_a_generator_as_it_is_yielded(shop):
 
     await shop.handle_all(1, handle)
     assert (shop.model.rows(), shop.notes()) == ([0, 3, 6], ["a", "b"])
+
+
+@in_shops(stores=["postgres"])
+async def test_executemany_takes_each_row_of_a_generator_in_a_partition(shop):
+    def totals():
+        row = [0]
+        for _ in range(3):
+            yield row
+            row[0] += 3
+
+    async def handle(event, db):
+        await shop.face.do(db.executemany(shop.insert, totals()))
+
+    await shop.handle_all(1, handle, partitions=2)
+    assert shop.model.rows() == [0, 3, 6]
