@@ -23,5 +23,5 @@ def test_a_cluster_that_does_not_list_the_tcp_port_is_not_used(command):
 
             yield connect
 
-    result = simulate(scene, command, "--url", "eventstore://admin:changeit@db:1113")
+    result = simulate(scene, command, "--url", "eventstore://admin:changeit@db:1113?tls=false")
     result.assert_fails(2, "does not list the TCP port 1113", "set http_port")

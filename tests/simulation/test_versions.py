@@ -33,5 +33,6 @@ async def test_without_catch_up_a_replica_serves_incomplete_tables(dsn, monkeypa
 
 async def test_with_a_forgotten_number_the_tables_are_wrong(dsn, monkeypatch):
     monkeypatch.setattr(versions, "make_release", partial(Release, number="1"))
-    # This history changes a handler, but not the stream or the tables, which the listener would refuse.
-    assert "wrong" in (await simulate_versions(17, dsn)).problems
+    # This history changes a handler and the filter. The listener would refuse another stream or table, and the release
+    # step may refuse the dead letters of a new handler.
+    assert "wrong" in (await simulate_versions(59, dsn)).problems
