@@ -20,7 +20,7 @@ NOWHERE = "in-memory.invalid"
 
 def in_memory(connect: F) -> F:
     """Mark a function for `connect=` that uses no network, whatever host it is given."""
-    connect.is_in_memory = True  # type: ignore[attr-defined]
+    connect.is_in_memory = True  # type: ignore[attr-defined]  # functions accept any attribute
     return connect
 
 
