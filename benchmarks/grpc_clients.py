@@ -6,8 +6,6 @@ the faster of kurrentdbclient's two clients, the second each API with the client
 time is that of the client's process, with all its threads. For the rows with a delay, a relay in a third process holds
 the bytes back.
 
-`--groups` measures persistent subscriptions instead, each from its first event to its last.
-
 `--compression` measures instead what gzip saves and costs. gRPC compresses each event alone.
 """
 
@@ -28,9 +26,9 @@ from uuid import uuid4
 
 import trio
 
-from benchmarks.grpc_works import BRIDGED_APIS, CLIENTS, GROUP, SHORT_STREAM, TYPE, Times, Work, new_events
+from benchmarks.grpc_works import BRIDGED_APIS, CLIENTS, SHORT_STREAM, TYPE, Times, Work, new_events
 from benchmarks.peer import running
-from trio_extreme import PersistentSettings, open_connection
+from trio_extreme import open_connection
 from trio_extreme.grpc.messages import streams
 from trio_extreme.testing.threaded import serve_event_store
 
@@ -38,18 +36,12 @@ WORKS = [
     Work("read a stream", "read", 20_000),
     Work("read one event", "read_one", 200, turns=7),
     Work("catch up", "catch_up", 20_000),
-    Work("consume a group, `in_flight=150`", "consume", 3000),
-    Work("consume a group, default arguments", "consume", 3000, has_defaults=True),
     Work("read 20 events, then append one", "load_and_append", 150),
     Work("appends in turn", "append", 150, turns=7),
     Work("appends, 100 at a time", "append", 1000, tasks=100),
     Work("appends of 100 events", "append", 10_000, batch=100),
     Work("read a stream", "read", 20_000, is_delayed=True),
     Work("catch up", "catch_up", 20_000, is_delayed=True),
-    Work("consume a group, `in_flight=150`", "consume", 3000, is_delayed=True),
-    Work("consume a group, default arguments", "consume", 1500, is_delayed=True, has_defaults=True),
-    Work("`GroupListener`, `in_flight=150`", "listen", 3000, is_delayed=True),
-    Work("`GroupListener`, default arguments", "listen", 1000, is_delayed=True, has_defaults=True),
     Work("read 20 events, then append one", "load_and_append", 10, is_delayed=True),
     Work("read a stream", "read", 5000, is_busy=True),
     Work("read 20 events, then append one", "load_and_append", 10, is_busy=True),
@@ -70,8 +62,6 @@ async def _prepare(url: str, work: Work) -> str:
         elif work.method != "append" and await conn.last_number(stream) is None:
             for _ in range(max(1, work.total // 500)):
                 await conn.append(stream, new_events(500))
-        if work.is_group:
-            await conn.create_persistent(stream, GROUP, PersistentSettings(start_from=0))
     return stream
 
 
@@ -213,7 +203,6 @@ def _main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.grpc_clients", description=__doc__)
     parser.add_argument("--rounds", type=int, default=5, help="how often each client runs (default %(default)s)")
     parser.add_argument("--only", default="", metavar="TEXT", help="only the rows whose name contains this")
-    parser.add_argument("--groups", action="store_true", help="measure persistent subscriptions instead")
     parser.add_argument("--compression", action="store_true", help="measure gzip instead")
     parser.add_argument("--serve", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("--relay", type=int, help=argparse.SUPPRESS)
@@ -234,7 +223,7 @@ def _main() -> None:
             running("benchmarks.grpc_clients", f"--relay={port}") as (relay_port, _),
         ):
             url, delayed_url = (f"kurrentdb://127.0.0.1:{each}?tls=false" for each in (port, relay_port))
-            works = [work for work in WORKS if work.is_group == arguments.groups and arguments.only in _name(work)]
+            works = [work for work in WORKS if arguments.only in _name(work)]
             measured = {work: _measure(url, delayed_url, work, arguments.rounds) for work in works}
         _compare_on_trio(measured)
         print()

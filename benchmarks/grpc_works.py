@@ -7,20 +7,17 @@ import json
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import kurrentdbclient as official
 import trio
 
-from trio_extreme import Connection, Event, GroupListener, NewEvent, aio, blocking, open_connection
+from trio_extreme import Connection, NewEvent, aio, blocking, open_connection
 
 TYPE = "OrderPlaced"
 DATA = json.dumps({"text": "x" * 188}).encode()
-GROUP = "workers"
-IN_FLIGHT = 150
-"""The official client's default for the events that a consumer holds."""
 SHORT_STREAM = 20
 ANY = official.StreamState.ANY
 BUSY = 0.002
@@ -43,16 +40,6 @@ class Work(NamedTuple):
     is_busy: bool = False
     #: Multiplies the rounds. Many short ones suffer less from changes in the machine's speed.
     turns: int = 1
-    #: True if our consumer of a group gets no `in_flight`. The official client always has its default.
-    has_defaults: bool = False
-
-    @property
-    def is_group(self) -> bool:
-        return self.method in ("consume", "listen")
-
-    @property
-    def group_options(self) -> dict[str, Any]:
-        return {} if self.has_defaults else {"in_flight": IN_FLIGHT}
 
     @property
     def appends(self) -> range:
@@ -84,18 +71,6 @@ class Times:
         self.processor.append(time.process_time() - processor)
 
 
-def _measure(work: Work, times: Times) -> AbstractContextManager[None]:
-    return nullcontext() if work.is_group else times.measure()
-
-
-def _time_group(number: int, work: Work, times: Times) -> None:
-    """Time a group from its first event to its last. A service joins once, but a round would count that each time."""
-    if number == 0:
-        times.start()
-    if number == work.total - 1:
-        times.stop()
-
-
 def new_events(count: int) -> list[NewEvent]:
     return [NewEvent(TYPE, DATA, is_json=True) for _ in range(count)]
 
@@ -109,7 +84,6 @@ class _Ours:
     conn: Connection | aio.Connection
     stream: str
     work: Work
-    times: Times
 
     async def read(self) -> None:
         assert sum([event.data == DATA async for event in self.conn.read_stream(self.stream)]) == self.work.total
@@ -124,26 +98,6 @@ class _Ours:
                 assert event.data == DATA
                 if event.number == self.work.total - 1:
                     break
-
-    async def consume(self) -> None:
-        async with self.conn.subscribe_persistent(self.stream, GROUP, **self.work.group_options) as events:
-            async for event in events:
-                assert event.data == DATA
-                await events.ack(event)
-                _time_group(event.number, self.work, self.times)
-                if event.number == self.work.total - 1:
-                    break
-
-    async def listen(self) -> None:
-        async def handle(event: Event) -> None:
-            assert event.data == DATA
-            _time_group(event.number, self.work, self.times)
-            if event.number == self.work.total - 1:
-                listener.stop()
-
-        assert isinstance(self.conn, Connection)
-        listener = GroupListener(self.conn, self.stream, GROUP, handle, **self.work.group_options)
-        await listener.run()
 
     async def load_and_append(self) -> None:
         for number in range(self.work.total):
@@ -171,7 +125,6 @@ class _OursBlocking:
     conn: blocking.Connection
     stream: str
     work: Work
-    times: Times
 
     def read(self) -> None:
         assert sum(event.data == DATA for event in self.conn.read_stream(self.stream)) == self.work.total
@@ -184,15 +137,6 @@ class _OursBlocking:
         with self.conn.subscribe(self.stream) as events:
             for event in events:
                 assert event.data == DATA
-                if event.number == self.work.total - 1:
-                    break
-
-    def consume(self) -> None:
-        with self.conn.subscribe_persistent(self.stream, GROUP, **self.work.group_options) as events:
-            for event in events:
-                assert event.data == DATA
-                events.ack(event)
-                _time_group(event.number, self.work, self.times)
                 if event.number == self.work.total - 1:
                     break
 
@@ -216,7 +160,6 @@ class _Official:
     client: official.KurrentDBClient
     stream: str
     work: Work
-    times: Times
 
     def read(self) -> None:
         assert sum(event.data == DATA for event in self.client.read_stream(self.stream)) == self.work.total
@@ -231,17 +174,6 @@ class _Official:
                 assert event.data == DATA
                 if event.stream_position == self.work.total - 1:
                     break
-
-    def consume(self) -> None:
-        with self.client.read_subscription_to_stream(GROUP, self.stream, stopping_grace=0) as events:
-            for event in events:
-                assert event.data == DATA
-                events.ack(event)
-                _time_group(event.stream_position, self.work, self.times)
-                if event.stream_position == self.work.total - 1:
-                    break
-
-    listen = consume
 
     def load_and_append(self) -> None:
         for number in range(self.work.total):
@@ -263,7 +195,6 @@ class _OfficialAsyncio:
     client: official.AsyncKurrentDBClient
     stream: str
     work: Work
-    times: Times
 
     async def read(self) -> None:
         events = await self.client.read_stream(self.stream)
@@ -279,17 +210,6 @@ class _OfficialAsyncio:
                 assert event.data == DATA
                 if event.stream_position == self.work.total - 1:
                     break
-
-    async def consume(self) -> None:
-        async with await self.client.read_subscription_to_stream(GROUP, self.stream, stopping_grace=0) as events:
-            async for event in events:
-                assert event.data == DATA
-                await events.ack(event)
-                _time_group(event.stream_position, self.work, self.times)
-                if event.stream_position == self.work.total - 1:
-                    break
-
-    listen = consume
 
     async def load_and_append(self) -> None:
         for number in range(self.work.total):
@@ -309,24 +229,24 @@ class _OfficialAsyncio:
 async def _run_ours(url: str, stream: str, work: Work, times: Times) -> None:
     async with open_connection(url) as conn:
         await conn.last_number(stream)
-        with _measure(work, times):
-            await getattr(_Ours(conn, stream, work, times), work.method)()
+        with times.measure():
+            await getattr(_Ours(conn, stream, work), work.method)()
         assert work.method != "append" or await conn.last_number(stream) == work.total - 1
 
 
 async def _run_ours_asyncio(url: str, stream: str, work: Work, times: Times) -> None:
     async with aio.open_connection(url) as conn, _busy_loop(work):
         await conn.last_number(stream)
-        with _measure(work, times):
-            await getattr(_OursAsyncio(conn, stream, work, times), work.method)()
+        with times.measure():
+            await getattr(_OursAsyncio(conn, stream, work), work.method)()
         assert work.method != "append" or await conn.last_number(stream) == work.total - 1
 
 
 def _run_ours_blocking(url: str, stream: str, work: Work, times: Times) -> None:
     with blocking.open_connection(url) as conn:
         conn.last_number(stream)
-        with _measure(work, times):
-            getattr(_OursBlocking(conn, stream, work, times), work.method)()
+        with times.measure():
+            getattr(_OursBlocking(conn, stream, work), work.method)()
         assert work.method != "append" or conn.last_number(stream) == work.total - 1
 
 
@@ -350,8 +270,8 @@ async def _busy_loop(work: Work) -> AsyncIterator[None]:
 def _run_official(url: str, stream: str, work: Work, times: Times) -> None:
     with official.KurrentDBClient(url) as client:
         client.get_current_version(stream)
-        with _measure(work, times):
-            getattr(_Official(client, stream, work, times), work.method)()
+        with times.measure():
+            getattr(_Official(client, stream, work), work.method)()
         assert work.method != "append" or client.get_current_version(stream) == work.total - 1
 
 
@@ -359,8 +279,8 @@ async def _run_official_asyncio(url: str, stream: str, work: Work, times: Times)
     async with official.AsyncKurrentDBClient(url) as client, _busy_loop(work):
         await client.connect()
         await client.get_current_version(stream)
-        with _measure(work, times):
-            await getattr(_OfficialAsyncio(client, stream, work, times), work.method)()
+        with times.measure():
+            await getattr(_OfficialAsyncio(client, stream, work), work.method)()
         assert work.method != "append" or await client.get_current_version(stream) == work.total - 1
 
 

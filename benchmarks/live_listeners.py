@@ -20,7 +20,7 @@ from uuid import uuid4
 
 import psycopg
 
-from benchmarks.live_loops import LOOPS, SIDES, WARM_UP, Run, Work, new_order
+from benchmarks.live_loops import LOOPS, SIDES, Run, Work, new_order
 from benchmarks.postgres_relay import DELAY, running_relay
 from benchmarks.read_models import running_node
 from benchmarks.rebuilds import BATCH, Database, in_postgres, in_sqlite
@@ -36,8 +36,8 @@ _DISTANT = [
 _LOCAL = [
     Work("`execute`, no `batch`", "execute", 500),
     Work("`defer`, no `batch`", "defer", 500),
-    Work(f"`execute`, `batch={BATCH}`", "execute", 3 * BATCH, batch=BATCH),
-    Work(f"`defer`, `batch={BATCH}`", "defer", 3 * BATCH, batch=BATCH),
+    Work(f"`execute`, `batch={BATCH}`", "execute", 4 * BATCH, batch=BATCH),
+    Work(f"`defer`, `batch={BATCH}`", "defer", 4 * BATCH, batch=BATCH),
 ]
 _HEADINGS = "API", "listener, µs", "loop, µs", "times as fast, by the clock", "by processor time"
 _STREAM = "orders"
@@ -64,7 +64,7 @@ class Cost(NamedTuple):
 
 def _cost_of(run: Run) -> Cost:
     run.check_rows()
-    events = run.work.events - (WARM_UP if run.relay else 0)
+    events = run.work.events - run.work.warm_up
     return Cost(run.times.clock[0] / events, run.times.processor[0] / events, run.round_trips / events)
 
 
@@ -81,7 +81,7 @@ def _measure_live(writer: Executor, dsn: str, make_run: Callable[..., Run], side
     query(dsn, _NOTIFY)
     delays = writer.submit(_time_commits, run.url, run.stream, dsn, run.work.events)
     SIDES[side](run)
-    clock = median(delays.result()[WARM_UP:])
+    clock = median(delays.result()[run.work.warm_up :])
     return _cost_of(run)._replace(clock=clock)
 
 

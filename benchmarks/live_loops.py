@@ -24,9 +24,6 @@ from benchmarks.postgres_relay import Relay
 from benchmarks.rebuilds import Database
 from trio_extreme import STOP, Event, NewEvent, aio, blocking
 
-WARM_UP = 10
-"""Events that do not count with a distant database. During them, both sides log in and prepare their statements."""
-
 _SETUP = [
     *[f"DROP TABLE IF EXISTS {table}" for table in ("sales", "progress", "trio_extreme_checkpoints")],
     "DROP VIEW IF EXISTS trio_extreme_checkpoints_existed",
@@ -54,6 +51,11 @@ class Work(NamedTuple):
     batch: int | None = None
     #: True if each event is appended only after the previous one is committed.
     is_live: bool = False
+
+    @property
+    def warm_up(self) -> int:
+        """The first events, which do not count. During them, both sides log in and prepare their statements."""
+        return max(10, self.events_per_commit)
 
     @property
     def events_per_commit(self) -> int:
@@ -91,9 +93,10 @@ class Run:
 
     def take(self, number: int, data: bytes) -> list[int] | None:
         """Return the parameters of an event's statements. At the last event, end the measurement and return None."""
-        if self.relay and number == WARM_UP:
+        if number == self.work.warm_up:
             self.times.start()
-            self.relay.round_trips.value = 0
+            if self.relay:
+                self.relay.round_trips.value = 0
         if number < self.work.events:
             return [json.loads(data)["item"]]
         self.times.stop()
@@ -121,8 +124,6 @@ async def _run_async_listener(api: ModuleType, run: Run) -> None:
         return None
 
     async with api.open_connection(run.url) as conn:
-        await conn.last_number(run.stream)
-        run.times.start()
         await _make_listener(api, conn, handle, run).run()
 
 
@@ -135,8 +136,6 @@ def _run_blocking_listener(run: Run) -> None:
         return None
 
     with blocking.open_connection(run.url) as conn:
-        conn.last_number(run.stream)
-        run.times.start()
         _make_listener(blocking, conn, handle, run).run()
 
 
@@ -156,8 +155,6 @@ async def _run_async_loop(run: Run) -> None:
     size = run.work.events_per_commit
     async with AsyncKurrentDBClient(run.url) as client:
         await client.connect()
-        await client.get_current_version(run.stream)
-        run.times.start()
         async with _connect(run.database) as db, await client.subscribe_to_stream(run.stream) as events:
             async for event in events:
                 number = event.stream_position
@@ -172,19 +169,20 @@ async def _run_async_loop(run: Run) -> None:
 
 def _run_blocking_loop(run: Run) -> None:
     size = run.work.events_per_commit
-    with KurrentDBClient(run.url) as client:
-        client.get_current_version(run.stream)
-        run.times.start()
-        with closing(run.database.connect()) as db, client.subscribe_to_stream(run.stream) as events:
-            for event in events:
-                number = event.stream_position
-                if (row := run.take(number, event.data)) is None:
-                    break
-                for _ in range(run.work.statements):
-                    db.execute(run.count, row)
-                if (number + 1) % size == 0:
-                    db.execute(run.move, [number, number - size])
-                    db.commit()
+    with (
+        KurrentDBClient(run.url) as client,
+        closing(run.database.connect()) as db,
+        client.subscribe_to_stream(run.stream) as events,
+    ):
+        for event in events:
+            number = event.stream_position
+            if (row := run.take(number, event.data)) is None:
+                break
+            for _ in range(run.work.statements):
+                db.execute(run.count, row)
+            if (number + 1) % size == 0:
+                db.execute(run.move, [number, number - size])
+                db.commit()
 
 
 SIDES: dict[str, Callable[[Run], None]] = {

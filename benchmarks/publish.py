@@ -1,6 +1,6 @@
-"""`python -m benchmarks.publish`: writes the output of the benchmarks into benchmarks/README.md.
+"""`python -m benchmarks.publish`: writes the output of the benchmarks into benchmarks/README.md and README.md.
 
-The page marks the place of each output with two comments, the first of which has the command. If a command has
+Each page marks the place of each output with two comments, the first of which has the command. If a command has
 several places, it runs once, and each place gets one of its tables.
 """
 
@@ -18,6 +18,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
 PAGE = ROOT / "benchmarks/README.md"
+README = ROOT / "README.md"
 _END = "<!-- end of output -->\n"
 _OUTPUT = re.compile(rf"(<!-- output of: python -m ([^\n]+) -->\n).*?{_END}", re.DOTALL)
 _BEFORE_TABLE = re.compile(r"\n\n(?=\|)")
@@ -50,8 +51,6 @@ def _main() -> None:
     failed = []
 
     def run(command: str) -> str | None:
-        if words and not any(word in command for word in words):
-            return None
         began = time.monotonic()
         arguments = [sys.executable, "-m", *shlex.split(command)]
         ran = subprocess.run(arguments, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
@@ -60,7 +59,12 @@ def _main() -> None:
             failed.append(command)
         return None if ran.returncode else ran.stdout
 
-    PAGE.write_text(with_outputs(PAGE.read_text(), run))
+    def run_chosen(command: str) -> str | None:
+        return run(command) if not words or any(word in command for word in words) else None
+
+    PAGE.write_text(with_outputs(PAGE.read_text(), run_chosen))
+    # Its table summarizes the other page.
+    README.write_text(with_outputs(README.read_text(), run))
     if failed:
         sys.exit(f"these failed, and keep their old figures: {', '.join(failed)}")
 

@@ -29,8 +29,6 @@ from benchmarks.rebuilds import (
     in_postgres,
     in_sqlite,
     run_alternative,
-    run_awaited_statements,
-    run_blocking_statements,
     run_limit,
     run_list_handler,
     run_listener,
@@ -42,7 +40,7 @@ _Side = Callable[[Rebuild, Times], None]
 
 APIS = {"asyncio": aio, "blocking": blocking, "Trio": trio_extreme}
 
-_EVENTS = {"defer": 20_000, "clock": 20_000, "stages": 20_000, "execute": 5000, "growth": 1_000_000}
+_EVENTS = {"defer": 20_000, "clock": 20_000, "stages": 20_000, "growth": 1_000_000}
 """The tables, each with its default number of events."""
 
 _DELAY = 0.005
@@ -126,18 +124,6 @@ def _compare_clock(near: Rebuild, rounds: int) -> None:
                 _row(place, title, f"{1e6 * median(theirs.clock) / work.events:.1f}", *cells)
 
 
-def _compare_execute(postgres: Rebuild, sqlite: Rebuild, rounds: int) -> None:
-    times = "listener, µs", "loop, µs", "limit, µs"
-    _row("database", "API", "the loop's statements", *times, "times the loop", "times the limit")
-    print("|---" * 3 + "|--:" * 5 + "|")
-    for work in postgres, sqlite:
-        for name, api in APIS.items():
-            is_awaited = work is postgres and api is not blocking
-            loop = run_awaited_statements if is_awaited else run_blocking_statements
-            results = measure(work, rounds, partial(run_listener, api, "execute"), loop, run_limit)
-            _row(work.database.title, name, "awaited" if is_awaited else "blocking", *_cells(work, *results))
-
-
 def _compare_stages(work: Rebuild, rounds: int) -> None:
     _row("handler", "listener, µs", "limit, µs", "times the limit")
     print("|---" + "|--:" * 3 + "|")
@@ -188,8 +174,6 @@ def _main() -> None:
             _compare_clock(postgres, arguments.rounds)
         elif arguments.table == "stages":
             _compare_stages(postgres, arguments.rounds)
-        elif arguments.table == "execute":
-            _compare_execute(postgres, sqlite, arguments.rounds)
         else:
             _show_growth(postgres)
 

@@ -236,23 +236,3 @@ def run_alternative(work: Rebuild, times: Times) -> None:
 def run_blocking_statements(work: Rebuild, times: Times) -> None:
     """Rebuild from memory, with a blocking call for each statement."""
     _run_loop(list(map(_data_of, range(work.events))), _send_each, work, times)
-
-
-def run_awaited_statements(work: Rebuild, times: Times) -> None:
-    """Rebuild from memory under asyncio, and await each statement. This needs PostgreSQL."""
-
-    async def run() -> None:
-        async with await psycopg.AsyncConnection.connect(work.database.address) as db:
-            cursor = db.cursor()
-            await cursor.execute(_START)
-            await db.commit()
-            with times.measure():
-                for start in range(0, work.events, BATCH):
-                    await cursor.execute(_MOVE, [str(start + BATCH), str(start)])
-                    for data in stored[start : start + BATCH]:
-                        await cursor.execute(sql, [_parse(data).number % _KEYS])
-                    await db.commit()
-
-    (sql,) = work.statements
-    stored = list(map(_data_of, range(work.events)))
-    asyncio.run(run())

@@ -1,18 +1,16 @@
 import subprocess
 import sys
-from uuid import uuid4
 
 import pytest
 
 pytest.importorskip("kurrentdbclient", reason="it needs a newer protobuf than `nox -s lowest` installs")
 pytest.importorskip("aiosqlite", reason="it is in tests/examples/requirements.txt")
 
-from benchmarks import grpc_works
 from benchmarks.live_loops import SIDES, Run, Work, new_order
 from benchmarks.publish import ROOT
 from benchmarks.read_models import running_node
 from benchmarks.rebuilds import in_sqlite
-from trio_extreme import PersistentSettings, blocking
+from trio_extreme import blocking
 
 pytestmark = pytest.mark.slow
 
@@ -23,10 +21,10 @@ def url():
         yield url
 
 
-@pytest.mark.parametrize("work", [Work("single", "execute", 4), Work("batches", "defer", 4, statements=3, batch=2)])
+@pytest.mark.parametrize("work", [Work("single", "execute", 14), Work("batches", "defer", 14, statements=3, batch=2)])
 def test_each_side_writes_the_same_rows(url, work, tmp_path):
     with blocking.open_connection(url) as conn:
-        conn.append(work.title, [new_order(number) for number in range(5)])
+        conn.append(work.title, [new_order(number) for number in range(15)])
     for side in SIDES.values():
         run = Run(url, work.title, in_sqlite(tmp_path / "sales.db"), work)
         run.create_tables()
@@ -51,25 +49,6 @@ def test_the_relay_counts_the_round_trips_of_the_loop():
 @pytest.mark.long
 def test_the_table_of_local_databases_is_printed():
     assert len(rows_of("local")) == 24
-
-
-@pytest.mark.parametrize(
-    ("client", "method"), [*[(name, "consume") for name in grpc_works.CLIENTS], ("Trio", "listen")]
-)
-def test_a_group_is_timed_only_while_its_consumer_is_connected(url, client, method):
-    class Consumers(grpc_works.Times):
-        def start(self):
-            counts.append(len(admin.group(stream, grpc_works.GROUP).connections))
-
-        stop = start
-
-    counts = []
-    stream = uuid4().hex
-    with blocking.open_connection(url) as conn, blocking.open_admin(url) as admin:
-        conn.append(stream, grpc_works.new_events(3))
-        conn.create_persistent(stream, grpc_works.GROUP, PersistentSettings(start_from=0))
-        grpc_works.CLIENTS[client](url, stream, grpc_works.Work("group", method, 3), Consumers())
-    assert counts == [1, 1]
 
 
 @pytest.mark.long

@@ -38,7 +38,7 @@ def test_the_benchmark_runs(url, tmp_path):
 
 @pytest.mark.postgres
 @pytest.mark.long
-@pytest.mark.parametrize(("table", "rows"), [("defer", 12), ("clock", 6), ("stages", 4), ("execute", 6), ("growth", 2)])
+@pytest.mark.parametrize(("table", "rows"), [("defer", 12), ("clock", 6), ("stages", 4), ("growth", 2)])
 def test_each_table_is_printed(table, rows):
     command = [sys.executable, "-m", "benchmarks.read_models", table, "--events=100", "--rounds=1"]
     assert len(subprocess.check_output(command, cwd=ROOT).splitlines()) == 2 + rows

@@ -1,0 +1,1 @@
+"""The library with default arguments, beside kurrentdbclient."""
