@@ -56,11 +56,10 @@ def _main() -> None:
         trio.run(_fill_file, Path(folder, "first.db"), _BATCH)
         before = peak_memory()
         for events in largest // 2, largest:
-            path = Path(folder, f"{events}.db")
-            trio.run(_fill_file, path, events)
+            trio.run(_fill_file, Path(folder, f"{events}.db"), events)
             growth = peak_memory() - before
             print(f"| more memory of a node and its client, {events:,} events | {growth / 1e6:.0f} MB |")
-        overhead = path.stat().st_size / largest - EVENT_SIZE
+        overhead = Path(folder, f"{largest}.db").stat().st_size / largest - EVENT_SIZE
         print(f"| an event in the node's file, without its data | {overhead:.0f} bytes |")
     for protocol, arguments, url in (
         ("TCP", ["benchmarks.serving"], "tcp://admin:changeit@127.0.0.1:{}"),

@@ -20,7 +20,7 @@ from trio_extreme import aio
 
 
 def _run_traced(method: str, work: Rebuild, times: Times) -> None:
-    instrumentor = PsycopgInstrumentor()  # type: ignore[no-untyped-call]
+    instrumentor = PsycopgInstrumentor()
     instrumentor.instrument(tracer_provider=TracerProvider())
     try:
         run_listener(aio, method, work, times)

@@ -111,7 +111,10 @@ class Side:
         if self.is_ours:
             await result_of(self.conn.append(stream, events, expected=expected))
         else:
-            states = {ANY: official.StreamState.ANY, trio_extreme.NO_STREAM: official.StreamState.NO_STREAM}
+            states: dict[int, Any] = {
+                ANY: official.StreamState.ANY,
+                trio_extreme.NO_STREAM: official.StreamState.NO_STREAM,
+            }
             version = states.get(expected, expected)
             await result_of(self.conn.append_to_stream(stream, events=events, current_version=version))
 
