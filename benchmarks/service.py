@@ -163,12 +163,11 @@ def measure(models: int, seconds: float, commands: int = COMMANDS) -> str:
         waits = [each for answer in answers for each in answer["seconds"]]
         cost = 1000 * sum(answer["processor"] for answer in answers) / len(waits)
         time.sleep(_SETTLING_TIME)  # Idle connections are closed meanwhile.
-        idle = service.connections()
         processor = median(answer["processor"] for answer in ask(replicas, f"idle {seconds}")) / seconds
         assert not service.application.refusals
     middle, worst = 1000 * median(waits), 1000 * quantiles(waits, n=100)[-1]
     figures = f"{processor:.1%} | {cost:.1f} | {len(waits) / seconds:,.0f} | {middle:,.0f} | {worst:,.0f}"
-    return f"| {models} | {2 * commands} | {service.application.peak} | {idle} | {figures} |"
+    return f"| {models} | {2 * commands} | {service.application.peak} | {figures} |"
 
 
 def measure_combined(models: int, rounds: int, commands: int = 500) -> str:
@@ -195,10 +194,10 @@ def _main() -> None:
         print(measure_combined(20, rounds=7))
         return
     print(
-        "| read models | concurrent commands | connections, peak | connections, idle | idle processor time of a replica"
+        "| read models | concurrent commands | connections, peak | idle processor time of a replica"
         " | processor time per command, ms | commands/s | append to `reached`, median, ms | 99th percentile, ms |"
     )
-    print("|--:" * 9 + "|")
+    print("|--:" * 8 + "|")
     for models, commands in (2, COMMANDS), (20, COMMANDS), (20, 1):
         print(measure(models, arguments.seconds, commands), flush=True)
 
