@@ -1,14 +1,19 @@
-"""Writes docs/reference/api.md from `__all__` and the docstrings: `python -m tests.documents.reference`."""
+"""Writes the API reference from `__all__` and the docstrings: `python -m tests.documents.reference`.
+
+docs/reference/api.md lists the names, and the folder `api` beside it has a page for each section.
+"""
 
 import ast
 import dataclasses
 import re
+from functools import partial
 from importlib import import_module
 from textwrap import fill
 
 from tests.documents.definitions import (
     FUNCTIONS,
     ROOT,
+    Definition,
     all_members_of,
     bases_of,
     find,
@@ -18,7 +23,8 @@ from tests.documents.definitions import (
 )
 from tests.interface.record import HIDDEN, NOT_CALLED, OF_NODES
 
-PAGE = ROOT / "docs/reference/api.md"
+INDEX = ROOT / "docs/reference/api.md"
+FOLDER = INDEX.with_suffix("")
 PACKAGE = "trio_extreme"
 
 FIRST = [
@@ -38,29 +44,29 @@ TOPICS = {
     "Commands": ("aggregates",),
     "Listeners": ("listeners", "checkpoints"),
     "Administration": ("admin",),
-    "Migration to another server": ("copying",),
+    "Migration": ("copying",),
     "Errors": ("errors",),
     "Other names": ("",),
 }
 """The sections for the names at the top of the package, and the modules that define them. The longest match counts."""
 
 MODULES = {
-    "embedded": "The [embedded node](embedded.md).",
-    "testing": "[Helpers for tests](../guides/testing.md). The pytest fixtures need no import.",
-    "testing.aio": "[Helpers for tests](../guides/testing.md#unit-test-a-handler) under asyncio.",
-    "testing.blocking": "[Helpers for tests](../guides/testing.md#unit-test-a-handler) of blocking code.",
-    "checkpoints": "For [checkpoint stores of your own](../guides/other-stores.md).",
-    "checkpoints.sqlalchemy": "For [read models through SQLAlchemy](../guides/sqlalchemy.md).",
-    "checkpoints.django": "For [read models through Django](../guides/django.md).",
-    "copying": "For [migrating to another server](../operations/migration.md).",
-    "telemetry": "[OpenTelemetry](../operations/monitoring.md#opentelemetry), with the extra `otel`.",
+    "embedded": "The [embedded node](../embedded.md).",
+    "testing": "[Helpers for tests](../../guides/testing.md). The pytest fixtures need no import.",
+    "testing.aio": "[Helpers for tests](../../guides/testing.md#unit-test-a-handler) under asyncio.",
+    "testing.blocking": "[Helpers for tests](../../guides/testing.md#unit-test-a-handler) of blocking code.",
+    "checkpoints": "For [checkpoint stores of your own](../../guides/other-stores.md).",
+    "checkpoints.sqlalchemy": "For [read models through SQLAlchemy](../../guides/sqlalchemy.md).",
+    "checkpoints.django": "For [read models through Django](../../guides/django.md).",
+    "copying": "For [migrating to another server](../../operations/migration.md).",
+    "telemetry": "[OpenTelemetry](../../operations/opentelemetry.md), with the extra `otel`.",
 }
 """The other public modules, each with its introduction."""
 
 FACES = {
-    "aio": ("[For asyncio](../guides/asyncio.md).", ["lifespan"]),
+    "aio": ("[For asyncio](../../guides/asyncio.md).", ["lifespan"]),
     "blocking": (
-        "[For blocking code](../guides/blocking.md), without `await`.",
+        "[For blocking code](../../guides/blocking.md), without `await`.",
         ["CancelScope", "move_on_after", "fail_after"],
     ),
 }
@@ -75,20 +81,16 @@ INTERNAL = {
 }
 """Members that are for the library itself, although their names have no underscore."""
 
-HEAD = """\
-<!-- Written by `python -m tests.documents.reference` from the docstrings. Change those, not this file. -->
+NOTICE = "<!-- Written by `python -m tests.documents.reference` from the docstrings. Change those, not this file. -->"
 
+HEAD = """\
 # API reference
 
-Import a name from `trio_extreme`, unless its section names another module. Whatever is not listed here is internal.
+Import a name from `trio_extreme`, unless its page names another module. Whatever is not listed here is internal.
 Any call can also raise the [errors](errors.md) that `Connection` lists.
-
-## The names that most programs need
 """
 
 MESSAGES = """\
-## trio_extreme.messages
-
 The messages of the TCP protocol, for `Connection.execute`, which sends a request and returns the reply. Use it for what
 has no method of its own:
 
@@ -104,40 +106,50 @@ NoStream
 ```
 
 Fields are keyword arguments; those that servers require are filled in. `command=Command.…` is needed where a message
-serves several commands. [proto/messages.proto](../../proto/messages.proto) has the types of the fields, and [the
-protocol](../internals/protocol.md#21-commands) says which commands `execute` sends. `Command` and
+serves several commands. [proto/messages.proto](../../../proto/messages.proto) has the types of the fields, and [the
+protocol](../../internals/protocol.md#21-commands) says which commands `execute` sends. `Command` and
 `OperationResult` are enums. Write an event id as `uuid.bytes_le`: with `uuid.bytes`, readers see a different id.
 """
 
 
 @dataclasses.dataclass
 class Described:
-    """What has a heading on the page."""
+    """What has a heading so far."""
 
-    #: The module and name of each class, function and constant.
-    names: set[tuple[str, str]]
-    #: For the signature and docstring of a method, the name of the first class that has it.
-    methods: dict[tuple[str, str], str]
+    #: For the module and name of each class, function and constant, the title of its page.
+    names: dict[tuple[str, str], str]
+    #: For the signature and docstring of a method, the first class that has it.
+    methods: dict[tuple[str, str], Definition]
+
+    def link(self, definition, member=None):
+        """Return a link from another page of the folder to a name, or to a member of it."""
+        heading = f"{definition.name}.{member}" if member else definition.name
+        return link(f"`{member or definition.name}`", self.names[definition.module, definition.name], heading)
 
 
 def reference():
-    """Return the text of the page."""
+    """Return the text of each file, by its path."""
+    sections = dict(all_sections())
+    pages = {FOLDER / file_of(title): [f"# {title}", *blocks] for title, blocks in sections.items()}
+    pages[INDEX] = [HEAD, "## The names that most programs need", first_names(), "## All names", all_names(sections)]
+    return {
+        path: "\n\n".join(block.strip() for block in [NOTICE, *blocks] if block) + "\n"
+        for path, blocks in pages.items()
+    }
+
+
+def all_sections():
+    """Yield the title of each section, and its blocks of Markdown."""
     top = exports_of(PACKAGE)
-    sections = {title: [each for each in top if topic_of(each) == title] for title in TOPICS}
-    sections = {title: definitions for title, definitions in sections.items() if definitions}
-    titles = [*sections, *(f"{PACKAGE}.{module}" for module in [*FACES, *MODULES, "messages"])]
-    blocks = [HEAD, first_names(), "All sections: " + ", ".join(link(title, title) for title in titles) + "."]
-    described = Described(names={(each.module, each.name) for each in top}, methods={})
-    for title, definitions in sections.items():
-        blocks.append(f"## {title}")
-        for definition in definitions:
-            blocks += describe(definition, described)
+    described = Described(names={(each.module, each.name): topic_of(each) for each in top}, methods={})
+    for title in TOPICS:
+        if blocks := [block for each in top if topic_of(each) == title for block in describe(each, described)]:
+            yield title, [f"Import these names from `{PACKAGE}`.", *blocks]
     for module, (introduction, own_names) in FACES.items():
-        blocks += describe_face(f"{PACKAGE}.{module}", introduction, own_names, described)
+        yield f"{PACKAGE}.{module}", list(describe_face(f"{PACKAGE}.{module}", introduction, own_names, described))
     for module, introduction in MODULES.items():
-        blocks += [f"## {PACKAGE}.{module}", introduction, *describe_module(module, described)]
-    blocks += [MESSAGES, message_fields()]
-    return "\n\n".join(block.strip() for block in blocks if block) + "\n"
+        yield f"{PACKAGE}.{module}", [introduction, *describe_module(f"{PACKAGE}.{module}", described)]
+    yield f"{PACKAGE}.messages", [MESSAGES, message_fields()]
 
 
 def exports_of(module):
@@ -156,14 +168,35 @@ def topic_of(definition):
     return max(matches)[1]
 
 
-def link(text, heading):
-    anchor = re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-")
-    return f"[{text}](#{anchor})"
+def file_of(title):
+    """Return the file name of a section. The suffix keeps it different from that of the guide on the same subject."""
+    return re.sub(r"[ .]", "-", title.removeprefix(f"{PACKAGE}.").lower()) + "-api.md"
+
+
+def link(text, title, heading=None, *, folder=""):
+    anchor = "#" + re.sub(r"[^\w-]", "", heading.lower()) if heading else ""
+    return f"[{text}]({folder}{file_of(title)}{anchor})"
+
+
+link_from_index = partial(link, folder=f"{FOLDER.name}/")
 
 
 def first_names():
-    rows = [f"| {link(f'`{name}`', name)} | {cell(summary(doc_of(find(PACKAGE, name))))} |" for name in FIRST]
-    return "\n".join(["| name | |", "|---|---|", *rows])
+    rows = ["| name | purpose |", "|---|---|"]
+    for name in FIRST:
+        definition = find(PACKAGE, name)
+        purpose = cell(summary(doc_of(definition)))
+        rows.append(f"| {link_from_index(f'`{name}`', topic_of(definition), name)} | {purpose} |")
+    return "\n".join(rows)
+
+
+def all_names(sections):
+    rows = ["| page | names |", "|---|---|"]
+    for title, blocks in sections.items():
+        headings = [block.removeprefix("## ") for block in blocks if block.startswith("## ")]
+        names = ", ".join(link_from_index(heading, title, heading) for heading in headings)
+        rows.append(f"| {link_from_index(title, title)} | {names or 'The messages of the TCP protocol'} |")
+    return "\n".join(rows)
 
 
 def summary(doc):
@@ -173,26 +206,25 @@ def summary(doc):
 def describe_face(module, introduction, own_names, described):
     opening = ["open_connection", "open_admin", "run_listeners"]
     same = [f"`{name}`" for name in import_module(module).__all__ if name not in [*opening, *own_names]]
-    yield f"## {module}"
     yield fill(f"{introduction} It has {', '.join(same)}, with the methods that are described for Trio.", 120)
     for name in [*opening, *own_names]:
         _, *blocks = describe(find(module, name), described)
-        yield from [f"### `{module.removeprefix(f'{PACKAGE}.')}.{name}`", *blocks]
+        yield from [f"## `{module.removeprefix(f'{PACKAGE}.')}.{name}`", *blocks]
 
 
 def describe_module(module, described):
-    definitions = exports_of(f"{PACKAGE}.{module}")
-    if repeated := [f"`{each.name}`" for each in definitions if (each.module, each.name) in described.names]:
-        yield f"It also exports {', '.join(repeated)}, as described above."
+    definitions = exports_of(module)
+    if repeated := [described.link(each) for each in definitions if (each.module, each.name) in described.names]:
+        yield f"It also exports {', '.join(repeated)}."
     definitions = [each for each in definitions if (each.module, each.name) not in described.names]
-    described.names.update((each.module, each.name) for each in definitions)
+    described.names.update({(each.module, each.name): module for each in definitions})
     for definition in definitions:
         yield from describe(definition, described)
 
 
 def describe(definition, described):
     """Yield the blocks of Markdown for a name."""
-    yield f"### `{definition.name}`"
+    yield f"## `{definition.name}`"
     if isinstance(definition.node, ast.ClassDef):
         yield from describe_class(definition, described)
         return
@@ -217,7 +249,7 @@ def describe_class(kind, described):
     yield prose(kind.doc)
     members, bases = members_and_bases(kind, described)
     if bases:
-        yield f"A subclass of {' and '.join(f'`{name}`' for name in bases)}."
+        yield f"A subclass of {' and '.join(map(described.link, bases))}."
     members = [member for member in members.values() if is_public(kind, member)]
     methods = [member for member in members if is_method(member)]
     if attributes := [member for member in members if not is_method(member)]:
@@ -233,13 +265,13 @@ def describe_methods(kind, methods, described):
         name = f"{kind.name}.{method.name}"
         is_static = method.decorators & {"classmethod", "staticmethod"}
         description = (code(signature(method, name if is_static else method.name)), prose(method.doc))
-        owner = described.methods.setdefault(description, kind.name)
-        if owner == kind.name:
-            blocks += [f"#### `{name}`", *description]
+        owner = described.methods.setdefault(description, kind)
+        if owner.name == kind.name:
+            blocks += [f"### `{name}`", *description]
         else:
-            links.setdefault(owner, []).append(link(f"`{method.name}`", f"{owner}.{method.name}"))
+            links.setdefault(owner.name, []).append(described.link(owner, method.name))
     for owner, shared in links.items():
-        yield fill(f"Methods that are described under `{owner}`: {', '.join(shared)}.", 120)
+        yield fill(f"Methods that are described under `{owner}`: {', '.join(shared)}.", 120, break_on_hyphens=False)
     yield from blocks
 
 
@@ -268,15 +300,15 @@ def with_default(field):
 
 
 def members_and_bases(kind, described):
-    """Return the members that no other heading covers, and the names of the bases that have one."""
-    members, names = {}, []
+    """Return the members that no other heading covers, and the bases that have one."""
+    members, bases = {}, []
     for base in bases_of(kind):
-        if (base.module, base.name) in described.names or find(PACKAGE, base.name) == base:
-            names.append(base.name)
+        if (base.module, base.name) in described.names:
+            bases.append(base)
         else:
             inherited, more = members_and_bases(base, described)
-            members, names = members | inherited, names + more
-    return members | members_of(kind), names
+            members, bases = members | inherited, bases + more
+    return members | members_of(kind), bases
 
 
 def is_public(kind, member):
@@ -326,7 +358,7 @@ def double_quoted(text):
 
 def prose(doc):
     """Return a docstring as Markdown, with links for the pages that it names."""
-    return re.sub(r"`?\bdocs/([\w/-]+\.md)`?", r"[\1](../\1)", doc)
+    return re.sub(r"`?\bdocs/([\w/-]+\.md)`?", r"[\1](../../\1)", doc)
 
 
 def cell(text):
@@ -344,4 +376,8 @@ def message_fields():
 
 
 if __name__ == "__main__":
-    PAGE.write_text(reference(), "utf-8")
+    files = reference()
+    for outdated in set(FOLDER.glob("*.md")) - set(files):
+        outdated.unlink()
+    for path, text in files.items():
+        path.write_text(text, "utf-8")

@@ -113,6 +113,7 @@ def test_a_page_is_plain_markdown(page):
 
 def test_the_index_links_to_every_page():
     linked = set(re.findall(r"\]\(([\w/-]+\.md)\)", read_page("index")))
+    linked |= {f"reference/{page}" for page in re.findall(r"\]\((api/[\w-]+\.md)\)", read_page("api"))}
     assert linked == {page.relative_to(ROOT / "docs").as_posix() for page in MANUAL} - {"index.md"}
 
 
