@@ -1,4 +1,4 @@
-"""Finds the pages of the manual. Their file names are unique, so a test need not know the folder."""
+"""Finds the pages of the manual by their file names, so a test need not know the folder."""
 
 from pathlib import Path
 
@@ -8,7 +8,9 @@ PAGES = [*sorted(ROOT.glob("*.md")), *MANUAL]
 
 
 def find_page(name):
-    (page,) = [page for page in MANUAL if page.stem == name]
+    """A page of the internals may share its name with a page for users. It is then found as `internals/name`."""
+    found = [page for page in MANUAL if page.match(f"{name}.md")]
+    (page,) = [page for page in found if page.parent.name != "internals"] or found
     return page
 
 
