@@ -43,7 +43,7 @@ def test_a_service_gets_a_user_of_its_own(start_server, authority, monkeypatch):
     address = f"127.0.0.1:{start_server(version='26.1', http_tls=context).http_port}"
     monkeypatch.setenv("TRIO_EXTREME_PASSWORD", "changeit")
     monkeypatch.setenv("TRIO_EXTREME_NEW_PASSWORD", "n@w/secret")
-    (creation,) = re.findall(r"^trio-extreme (user create shop .+)$", read_page("metadata"), re.MULTILINE)
+    (creation,) = re.findall(r"^trio-extreme (user create shop .+)$", read_page("permissions"), re.MULTILINE)
     for line in [creation, *re.findall(r"^trio-extreme (user .+)$", PAGE, re.MULTILINE)]:
         assert run(line.replace("es.example.com:2113", address)).code == 0
 

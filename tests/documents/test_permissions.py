@@ -1,4 +1,4 @@
-"""Follows the recipes and remedies of docs/guides/metadata.md, as users who are no admins."""
+"""Follows the recipes and remedies of docs/guides/permissions.md, as users who are no admins."""
 
 import ast
 import sys
@@ -71,12 +71,12 @@ async def admin(node):
 
 
 def creation_command():
-    return block_with("user create", "sh", "metadata").split()
+    return block_with("user create", "sh", "permissions").split()
 
 
 async def grant(conn, *changes):
-    source = edited(block_with("set_default_acl", "python", "metadata"), *changes)
-    program = compile(source, "metadata.md", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+    source = edited(block_with("set_default_acl", "python", "permissions"), *changes)
+    program = compile(source, "permissions.md", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
     await eval(program, {"conn": conn})  # noqa: S307 - our own guide
 
 
