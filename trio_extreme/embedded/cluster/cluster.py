@@ -1,13 +1,13 @@
-"""A cluster of nodes in one process. Each has its own log, connections and pages, and one of them is the master.
+"""A cluster of nodes in one process. Each has its own log, connections and pages, and one of them is the leader.
 
     async with open_cluster(3) as cluster:
-        killed = cluster.kill()          # the master
+        killed = cluster.kill()          # the leader
         ...                              # a second later, there is a new one
         cluster.start(killed)
 
-Nodes do not vote. If the master resigns or is missing for long enough, one of the nodes with the longest log is
+Nodes do not vote. If the leader resigns or is missing for long enough, one of the nodes with the longest log is
 appointed. As in a real cluster (docs/reference/embedded.md), a write is acknowledged when a majority of all nodes has
-it, and without a majority there is no master. So no acknowledged write is lost, whichever node dies.
+it, and without a majority there is no leader. So no acknowledged write is lost, whichever node dies.
 
 All times are Trio's, and all randomness comes from one source. With a mock clock and a seed, every run is the same.
 """
@@ -37,12 +37,13 @@ from trio_extreme.embedded.storage.log import Log
 from trio_extreme.embedded.versions import find_version
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.cleartext import in_memory
+from trio_extreme.model.settings import Settings
 from trio_extreme.model.values import as_str
 
 logger = logging.getLogger("trio_extreme.embedded")
 
 FAILOVER_TIME = 1.0
-"""Seconds until there is another master, as measured with real clusters on one machine."""
+"""Seconds until there is another leader, as measured with real clusters on one machine."""
 _DEAD_MEMBERS_KEPT = 30 * 60
 _HIGHEST_PORT = 65_535
 
@@ -101,16 +102,28 @@ class Cluster:
 
     @property
     def master(self) -> Node | None:
-        """The node that a majority follows, or None if there is none at the moment."""
+        """The leader, which is the node that a majority follows, or None if there is none at the moment."""
         return None if self._master is None else self._master.node
 
     @property
     def replicas(self) -> Sequence[Node]:
-        """The nodes that follow the master."""
+        """The nodes that follow the leader."""
         return [peer.node for peer in self._peers if peer.is_present and not peer.leads]
 
+    @property
+    def settings(self) -> Settings:
+        """Settings to connect as admin through the gossip of all nodes, so that the connection follows the leader."""
+        first = self.nodes[0].settings
+        return Settings(
+            nodes=[node.settings.web_endpoint for node in self.nodes],
+            grpc=first.grpc,
+            tls=first.tls,
+            username=first.username,
+            password=first.password,
+        )
+
     async def wait_for_master(self) -> Node:
-        """Wait until there is a master, and return it. Cancelling changes nothing."""
+        """Wait until there is a leader, and return it. Cancelling changes nothing."""
         await trio.lowlevel.checkpoint()
         while self._master is None:
             await self._changed.park()
@@ -131,7 +144,7 @@ class Cluster:
     # Faults
 
     def kill(self, node: Node | None = None) -> Node:
-        """Kill a node, by default the master, and return it. It keeps its log, as on a disk."""
+        """Kill a node, by default the leader, and return it. It keeps its log, as on a disk."""
         node = node or self.master
         if node is None:
             raise InvalidArgument("node: there is no master at the moment; name the node to kill")
@@ -139,15 +152,15 @@ class Cluster:
         return node
 
     def resign(self, *, successor: Node | None = None, keep: bool | None = None, late: float = 0.0) -> Node:
-        """Let the master resign, and return it. Its connections stay open, and the election takes `failover_time`.
+        """Let the leader resign, and return it. Its connections stay open, and the election takes `failover_time`.
 
         Writes that reach it in the first tenth of that time are under way, and time out. Later ones are refused as not
-        ready. Reads that require the master are served without these writes, first by it and then by its successor,
+        ready. Reads that require the leader are served without these writes, first by it and then by its successor,
         which is by default another node. The successor commits all of them with `keep=True`, none with False, and by
         default a random number of the oldest ones. It does so `late` seconds after the election, or before its first
         write if that comes sooner, and does not remember their event ids.
 
-        Raises `InvalidArgument` if there is no master.
+        Raises `InvalidArgument` if there is no leader.
         """
         master = self._master
         if master is None:
@@ -173,9 +186,9 @@ class Cluster:
     def isolate(self, node: Node, *others: Node) -> None:
         """Cut a node off from the other nodes, alone or together with `others`. Clients still reach all of them.
 
-        After `failover_time`, a master calls itself `Unknown`, and a follower `PreReplica`. Both keep their connections
+        After `failover_time`, a leader calls itself `Unknown`, and a follower `PreReplica`. Both keep their connections
         and serve reads. After 30 minutes, a follower's gossip lists only the nodes that it reaches. A follower that is
-        cut off together with the master keeps calling itself a follower.
+        cut off together with the leader keeps calling itself a follower.
 
         Raises `InvalidArgument` if several nodes are given that are a majority. Isolate the remaining nodes instead.
         """
@@ -311,14 +324,14 @@ class Cluster:
                 peer.service.role = State.PRE_MASTER if peer is successor else State.PRE_REPLICA
 
     def _end_nomination(self, handover: Handover) -> None:
-        """Let a successor give up if it has not become the master, because it lost its majority."""
+        """Let a successor give up if it has not become the leader, because it lost its majority."""
         if handover.successor is not None and handover.successor.service.role is State.PRE_MASTER:
             handover.successor.service.role = State.UNKNOWN
 
     # The master
 
     def _choose(self) -> Peer:
-        """Return the next master: one of the nodes with the longest log."""
+        """Return the next leader: one of the nodes with the longest log."""
         present, handover = self._present_voters(), self._handover
         most = max(peer.copy.progress for peer in present)
         candidates = [peer for peer in present if peer.copy.progress == most]
@@ -436,14 +449,14 @@ async def open_cluster(
     now: Callable[[], float] = time.time,
     random: Random | None = None,
 ) -> AsyncIterator[Cluster]:
-    """Open `size` nodes in this process, one of them the master, that fail over as real clusters do.
+    """Open `size` nodes in this process, one of them the leader, that fail over as real clusters do.
 
     The first node listens on `port` and `http_port`, and the others on the ports after these. 0 means free ports. With
     None, there are no sockets: `cluster.connect` leads to the nodes, by the ports from 1113 and 2113 on. That works
     with a mock clock.
 
-    If the master is killed, isolated or paused, another one is appointed after `failover_time` seconds, as long as a
-    majority of all nodes is left. With `elected=False`, the first master takes as long, and until then every password
+    If the leader is killed, isolated or paused, another one is appointed after `failover_time` seconds, as long as a
+    majority of all nodes is left. With `elected=False`, the first leader takes as long, and until then every password
     is refused, because a new cluster has no users. The logs are in memory, and a killed node keeps its own. The other
     arguments are those of `open_node`, and the end of the block does the same as there.
 
