@@ -10,6 +10,7 @@ import pytest
 
 import trio_extreme
 from tests.documents.pages import MANUAL, PAGES, ROOT, read_page
+from tests.released.programs import COMMITS
 from trio_extreme import Acl, PersistentSettings, Settings, StreamMetadata, TrioExtremeError
 from trio_extreme.embedded import open_cluster, open_node
 from trio_extreme.embedded.versions import ALL_VERSIONS
@@ -28,7 +29,7 @@ def test_every_setting_is_explained(page, kind):
 
 
 def test_every_right_is_explained():
-    assert {name for name, value in vars(Acl).items() if isinstance(value, property)} <= names_on("metadata")
+    assert {name for name, value in vars(Acl).items() if isinstance(value, property)} <= names_on("permissions")
 
 
 def test_every_error_is_explained():
@@ -94,6 +95,9 @@ def anchors_of(page):
         "CONTRIBUTING.md",
         "tests/README.md",
         "docs/internals/architecture.md",
+        "docs/internals/engine.md",
+        "docs/internals/listeners.md",
+        "docs/internals/postgres.md",
         "docs/internals/tasks.md",
         "docs/internals/reliance.md",
         "docs/reference/compatibility.md",
@@ -123,16 +127,12 @@ def test_a_link_to_an_example_leads_to_its_code(page):
     assert "__init__.py)" not in page.read_text("utf-8")
 
 
-def test_each_release_links_to_its_own_upgrade_steps():
-    """Both files begin with the newest release. Nobody upgrades to the first, and others may need no steps."""
-    linked = []
-    for section in (ROOT / "CHANGELOG.md").read_text("utf-8").split("\n## ")[1:]:
-        anchors = set(re.findall(r"\[the\s+upgrade\s+steps\]\(docs/upgrading\.md#?([\w-]*)\)", section))
-        if release := re.match(r"(\d+)\.(\d+)", section):
-            assert anchors <= {f"upgrade-to-{release[1]}{release[2]}"}, release[0]
-        linked += anchors
-    releases = re.findall(r"^## Upgrade to (\d+)\.(\d+)$", read_page("upgrading"), re.MULTILINE)
-    assert list(dict.fromkeys(linked)) == [f"upgrade-to-{major}{minor}" for major, minor in releases]
+def test_the_changelog_has_a_row_with_the_commit_of_each_earlier_release():
+    """The newest release has a section instead. A `post` version is a commit between two releases."""
+    changelog = (ROOT / "CHANGELOG.md").read_text("utf-8")
+    sections = re.findall(r"^## (\d\S+)", changelog, re.MULTILINE)
+    rows = re.findall(r"^\| (\d\S+) \| \S+ \| `(\w+)` \|", changelog, re.MULTILINE)
+    assert dict(rows) == {name: commit for name, commit in COMMITS.items() if not ("post" in name or name in sections)}
 
 
 def references_in(file):

@@ -1,4 +1,4 @@
-"""Follows the steps of "Upgrade to 0.12" for members of a `(str, Enum)` class, with data that 0.11.0 itself stores."""
+"""Follows the steps of docs/upgrading.md for members of a `(str, Enum)` class, with data that 0.11.0 itself stores."""
 
 import compileall
 import json

@@ -123,7 +123,7 @@ def entity_of(event: Event) -> str | bytes:
 
 
 def stream_of(event: Event) -> str | bytes:
-    """Return the default key of release 0.4. A link has that of its event, and keeps it when the event is deleted."""
+    """Return the key that checkpoints call `stream`. A link has that of its event, even if the event is deleted."""
     return event.data.partition(b"@")[2] if event.type == LINK_TYPE else event.stream
 
 
