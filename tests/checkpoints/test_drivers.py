@@ -101,7 +101,7 @@ def test_the_engines_pool_is_not_used_and_autocommit_does_not_apply(driver, star
 def test_the_checkpoint_of_a_copied_store_is_taken_over_as_the_guide_says(driver, start, shop):
     shop.query("CREATE TABLE checkpoints (name TEXT PRIMARY KEY, checkpoint TEXT)")
     shop.query("INSERT INTO checkpoints VALUES ('people', '1@people'), ('unused', NULL)")
-    (recipe,) = [block for block in blocks_of("other-stores", "sql") if "FROM checkpoints" in block]
+    (recipe,) = [block for block in blocks_of("renaming", "sql") if "FROM checkpoints" in block]
     shop.query(recipe)
     shop.append(3)
     start().until_at(2)

@@ -153,7 +153,7 @@ async def test_a_model_keeps_its_rows_when_its_own_listener_is_retired(event_sto
         await service.write()
         await service.catch_up(listener)
         await recipe("refill")(listener, sales, ["sales"])
-        assert await run_command("remove", dsn, "--yes", page="in-place-changes") == 0
+        assert await run_command("remove", dsn, "--yes", page="renaming") == 0
     await service.check(combined)
     assert sorted(query(dsn, "TABLE sales")) == sorted(query(dsn, "SELECT stream, number FROM booked"))
 

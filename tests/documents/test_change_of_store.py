@@ -1,4 +1,4 @@
-"""Which changes of a listener's store keep its checkpoint, as postgres.md and in-place-changes.md say."""
+"""Which changes of a listener's store keep its checkpoint, as postgres.md and renaming.md say."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The recipes of docs/operations/in-place-changes.md that its examples do not run."""
+"""The statements of docs/operations/renaming.md that rename a listener."""
 
 import re
 import sqlite3
@@ -16,9 +16,7 @@ __all__ = ["dsn", "postgres"]
 
 pytestmark = pytest.mark.slow
 
-(RENAME,) = [
-    sql for sql in re.findall(r"```sql\n(.*?)```", read_page("in-place-changes"), re.DOTALL) if "revenue" in sql
-]
+(RENAME,) = [sql for sql in re.findall(r"```sql\n(.*?)```", read_page("renaming"), re.DOTALL) if "revenue" in sql]
 
 
 async def check_renaming(conn, store, run_sql, **options):

@@ -1,14 +1,11 @@
-"""Renaming and retiring as in-place-changes.md says, and dropping with the SQL of 0.9.0, with two replicas."""
+"""Renaming and retiring as renaming.md says, with two replicas."""
 
 from contextlib import asynccontextmanager
 
-import psycopg
 import pytest
-import trio
 
-from tests.documents.versioned import block_with, edited, run_command, sql_to_drop
+from tests.documents.versioned import block_with, edited, run_command
 from tests.support.helpers import new_events
-from tests.support.listening import running
 from tests.support.postgres import dsn, postgres, query
 from trio_extreme import ALL, DeadLetter, Filter, Listener, PostgresCheckpoints, run_listeners
 
@@ -54,49 +51,14 @@ class Shop:
     def check(self, schema):
         assert sorted(query(self._dsn, f"TABLE {schema}.sales")) == sorted(self._events)
 
-    async def drop(self, schema):
-        await trio.to_thread.run_sync(query, self._dsn, sql_to_drop(schema))
-
-    async def assert_drop_is_refused(self, schema):
-        with pytest.raises(psycopg.errors.RaiseException, match=f"a replica still runs {schema}"):
-            await self.drop(schema)
-
 
 @pytest.fixture(params=[None, pytest.param(3, marks=pytest.mark.long)], ids=["plain", "partitions"])
 async def shop(event_store_connection, dsn, request):
     return Shop(event_store_connection, dsn, request.param)
 
 
-async def test_only_an_idle_version_is_dropped_and_a_rollback_builds_it_again(shop, dsn):
-    await shop.run_once("reports_v1")
-    async with shop.replicas("reports_v1"):
-        await shop.assert_drop_is_refused("reports_v1")
-    async with shop.replicas("reports_v2"):
-        await shop.drop("reports_v1")
-        assert query(dsn, "SELECT to_regnamespace('reports_v1')") == [(None,)]
-    await shop.run_once("reports_v1")
-
-
-async def test_either_a_lock_or_a_current_status_prevents_a_drop(shop, dsn):
-    await shop.run_once("reports_v1")
-    async with running(shop.listener("reports_v1")):
-        assert query(dsn, "TABLE reports_v1.trio_extreme_replicas") == []
-        await shop.assert_drop_is_refused("reports_v1")
-    query(dsn, "INSERT INTO reports_v1.trio_extreme_replicas VALUES ('standby', extract(epoch FROM now()), '{}')")
-    await shop.assert_drop_is_refused("reports_v1")
-    query(dsn, "UPDATE reports_v1.trio_extreme_replicas SET updated = updated - 30")
-    await shop.drop("reports_v1")
-
-
-async def test_a_misspelled_version_drops_nothing(shop):
-    await shop.run_once()
-    with pytest.raises(psycopg.errors.UndefinedTable):
-        await shop.drop("reprots_v1")
-    shop.check("public")
-
-
 async def test_a_rename_and_its_rollback_apply_each_event_once(shop, dsn):
-    rename = block_with("revenue", "sql", "in-place-changes")
+    rename = block_with("revenue", "sql", "renaming")
     await shop.run_once()
     query(dsn, rename)
     await shop.run_once(name="revenue")
@@ -104,9 +66,22 @@ async def test_a_rename_and_its_rollback_apply_each_event_once(shop, dsn):
     await shop.run_once()
 
 
+async def test_a_move_to_another_schema_and_its_rollback_apply_each_event_once(shop, dsn):
+    def move(source, target):
+        names = [("public", "<target>"), ("reports_v20270104_0930", source), ("<target>", target), ("mailer", "sales")]
+        query(dsn, edited(block_with("'mailer'", "sql", "renaming"), *names))
+        query(dsn, f"ALTER TABLE {source}.sales SET SCHEMA {target}")
+
+    await shop.run_once("blue")
+    move("blue", "public")
+    await shop.run_once()
+    move("public", "blue")
+    await shop.run_once("blue")
+
+
 async def test_a_retired_listener_that_returns_applies_each_event_once(shop, dsn):
     async with shop.replicas():
-        assert await run_command("remove", dsn, "--yes", page="in-place-changes") == 1
-    assert await run_command("remove", dsn, "--yes", page="in-place-changes") == 0
+        assert await run_command("remove", dsn, "--yes", page="renaming") == 1
+    assert await run_command("remove", dsn, "--yes", page="renaming") == 0
     query(dsn, "DROP TABLE sales")
     await shop.run_once()

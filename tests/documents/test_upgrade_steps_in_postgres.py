@@ -1,9 +1,4 @@
-"""Follows the upgrade steps for read models in PostgreSQL, and compares the tables with the events.
-
-test_versions_of_0_9.py moves a mailer's checkpoint, and tests/checkpoints/test_mysql.py has the step for MySQL.
-"""
-
-from concurrent.futures import ThreadPoolExecutor
+"""Follows the manual's remedies for read models in PostgreSQL, and compares the tables with the events."""
 
 import psycopg
 import pytest
@@ -11,46 +6,19 @@ import pytest
 from tests.bridge.using import wait_until
 from tests.cli.shell import run
 from tests.documents.pages import read_page
-from tests.documents.releasing import _environment, release
-from tests.documents.upgrade_steps import code_in_step
-from tests.documents.versioned import FORMER_DJANGO, block_with, edited
+from tests.documents.versioned import edited
 from tests.support.postgres import dsn, postgres
-from tests.support.versions import ITEMS, PATIENCE, SETUP, add_role, catch_up, shop
+from tests.support.versions import PATIENCE, SETUP, add_role, catch_up, shop
 from trio_extreme import DeadLetter, PostgresCheckpoints, blocking
 from trio_extreme.testing.blocking import open_scratch_db
 
-__all__ = ["_environment", "add_role", "dsn", "postgres", "release", "shop"]
+__all__ = ["add_role", "dsn", "postgres", "shop"]
 
 pytestmark = pytest.mark.postgres
 
 
 def run_model(shop, **options):
     catch_up(shop.listener(shop.store_in("public"), **options))
-
-
-@pytest.mark.long
-def test_workers_get_their_own_rows_once_the_former_recipe_closes_the_pool(release, shop):
-    call, _ = code_in_step('`"pool": True`')
-    files = FORMER_DJANGO | {"reports/models.py": f"{FORMER_DJANGO['reports/models.py']}    {call}\n"}
-    shop.order(20)
-    with release(files, "1").build().replica() as ask, ThreadPoolExecutor(4) as threads:
-        answers = threads.map(lambda item: [ask(f"/sales/{item}") for _ in range(25)], ITEMS)
-        assert list(answers) == [[{item: shop.fold()[item]}] * 25 for item in ITEMS]
-
-
-def test_the_checkpoints_of_the_former_django_example_are_taken_over(shop):
-    shop.order(3)
-    run_model(shop)
-    shop.query("CREATE TABLE shop_checkpoint AS SELECT name, checkpoint AS text FROM trio_extreme_checkpoints")
-    shop.query("DROP TABLE trio_extreme_checkpoints")
-    _, column, *_ = code_in_step("You copied a checkpoint store")
-    selection = ("checkpoint FROM checkpoints WHERE checkpoint", f"{column} FROM shop_checkpoint WHERE {column}")
-    shop.query(
-        edited(block_with("FROM checkpoints", "sql", "other-stores"), selection, ("DROP TABLE checkpoints;", ""))
-    )
-    shop.order(3)
-    run_model(shop)
-    assert shop.count("public") == shop.fold()
 
 
 def test_a_listener_gets_all_events_once_its_impossible_checkpoint_is_removed(shop):
@@ -72,8 +40,7 @@ def test_the_grant_lets_a_monitor_list_dead_letters(shop, add_role):
     shop.query("GRANT USAGE ON SCHEMA public TO monitor")
     shop.query("GRANT SELECT ON trio_extreme_checkpoints, trio_extreme_replicas TO monitor")
     run(*command).assert_fails(1, "may not read the table trio_extreme_dead_letters")
-    (privilege,) = code_in_step("may not read `trio_extreme_dead_letters`")
-    shop.query(f"GRANT {privilege} ON trio_extreme_dead_letters TO monitor")
+    shop.query("GRANT SELECT ON trio_extreme_dead_letters TO monitor")
     assert run(*command).values("stream", "number") == [("orders-0", 0)]
 
 

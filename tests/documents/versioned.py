@@ -1,9 +1,8 @@
-"""The code of docs/operations/versioned-deploys.md, and that of 0.9.0, for the tests that follow them."""
+"""The code that the manual shows for versioned deploys, for the tests that follow it."""
 
 import re
 import sys
 from contextlib import ExitStack, contextmanager
-from pathlib import Path
 from textwrap import dedent
 from urllib.parse import urlsplit
 
@@ -18,24 +17,10 @@ from trio_extreme import InvalidArgument, ReadModelVersion
 
 NUMBER = "20270104_0930"
 
-_FORMER_BLOCKS = re.findall(
-    r"```\w+\n(.*?)```", Path(__file__).with_name("recipes_of_0_9.txt").read_text("utf-8"), re.DOTALL
-)
-
 
 def block_with(text, language="py", page="versioned-deploys"):
     (block,) = [block for block in blocks_of(page, language) if text in block]
     return dedent(block)
-
-
-def former_block_with(text):
-    (block,) = [block for block in _FORMER_BLOCKS if text in block]
-    return block
-
-
-def sql_to_drop(schema):
-    """Return the statement with which 0.9.0 dropped a version."""
-    return edited(former_block_with("DROP SCHEMA"), ("reports_v1", schema))
 
 
 async def run_command(word, dsn, *more, page="versioned-deploys"):
@@ -61,8 +46,11 @@ _ORM_QUERY = """async def sales() -> dict[str, int]:
 def with_sqlalchemy(files):
     """Return the files of the service after the page's changes for SQLAlchemy."""
     return edited_files(
-        files | {"shop/db.py": block_with("create_async_engine")},
-        (re.compile(r"^SETUP = .*?(?=^def make_listener)", re.DOTALL | re.MULTILINE), block_with("class ReadModel")),
+        files | {"shop/db.py": block_with("create_async_engine", page="sqlalchemy")},
+        (
+            re.compile(r"^SETUP = .*?(?=^def make_listener)", re.DOTALL | re.MULTILINE),
+            block_with("class ReadModel", page="sqlalchemy"),
+        ),
         (re.compile(r"def sales\(\).*?\n\n\n", re.DOTALL), _ORM_QUERY),
         ("psycopg.OperationalError", "reports.sa.exc.OperationalError"),
         ("PostgresCheckpoints(database_url)", "SqlAlchemyCheckpoints(Session)"),
@@ -109,30 +97,22 @@ mailer = blocking.Listener(conn, ALL, send, filter=ORDERS, checkpoints=store, na
 WSGI = "from django.core.wsgi import get_wsgi_application\napplication = get_wsgi_application()\n"
 DJANGO = {
     "views.py": _VIEWS,
-    "wsgi.py": WSGI + block_with("reports.listener import listener"),
+    "wsgi.py": WSGI + block_with("reports.listener import listener", page="django"),
     "reports/__init__.py": "",
-    "reports/models.py": block_with("class Sale(models"),
-    "reports/listener.py": block_with("setup=[Sale]"),
+    "reports/models.py": block_with("class Sale(models", page="django"),
+    "reports/listener.py": block_with("setup=[Sale]", page="django"),
     "reports/management/commands/listen.py": edited(
-        block_with("class Command"),
+        block_with("class Command", page="django"),
         ("class Command", f"{_MAILER}class Command"),
         ("(listener, start_timeout=30) as running", "(listener, mailer, start_timeout=30) as running"),
     ),
 }
 
-FORMER_DJANGO = {
-    "views.py": DJANGO["views.py"],
-    "wsgi.py": WSGI + former_block_with("commands.listen import"),
-    "reports/__init__.py": "",
-    "reports/models.py": former_block_with("class Sale"),
-    "reports/management/commands/listen.py": former_block_with("class Command"),
-}
 
-
-def django_settings(dsn, *, has_pool):
+def django_settings(dsn):
     url = urlsplit(dsn)
     login = {"NAME": "postgres", "USER": url.username, "PASSWORD": PASSWORD, "HOST": url.hostname, "PORT": url.port}
-    database = {"ENGINE": "django.db.backends.postgresql", "OPTIONS": {"pool": True} if has_pool else {}, **login}
+    database = {"ENGINE": "django.db.backends.postgresql", "OPTIONS": {"pool": True}, **login}
     settings = {
         "ALLOWED_HOSTS": ["127.0.0.1"],
         "DATABASES": {"default": database},
@@ -146,16 +126,14 @@ def django_settings(dsn, *, has_pool):
 class Release:
     """The files of a service in a folder of their own, with a number and with changes."""
 
-    def __init__(self, folder, files, number, *changes, dsn, has_pool=True):
+    def __init__(self, folder, files, number, *changes, dsn):
         self.folder = folder
         self.schema = f"reports_v{number}"
         self._is_django = "wsgi.py" in files
-        # The service of 0.9.0 is one file.
-        self._release_step, self._app = ("web", "web:app") if "web.py" in files else ("shop.release", "shop.web:app")
         # Two edits can leave the same size and time, so that Python would use the first one's bytecode.
         self._variables = {"DATABASE_URL": dsn, "DJANGO_SETTINGS_MODULE": "settings", "PYTHONDONTWRITEBYTECODE": "1"}
         self._programs = []
-        self.save({**files, "settings.py": django_settings(dsn, has_pool=has_pool)})
+        self.save({**files, "settings.py": django_settings(dsn)})
         self.edit((NUMBER, number), *changes)
 
     def save(self, files):
@@ -188,7 +166,7 @@ class Release:
             return program.process.wait(TIMEOUT), program.log
 
     def try_build(self):
-        return self.run("django", "listen", "--build") if self._is_django else self.run(self._release_step)
+        return self.run("django", "listen", "--build") if self._is_django else self.run("shop.release")
 
     def build(self):
         code, log = self.try_build()
@@ -200,7 +178,7 @@ class Release:
     def serve_web(self):
         """Start the web server of a replica, and yield it with a client."""
         gunicorn = ["gunicorn", "--preload", "--workers=2", "--bind=fd://{fd}", "wsgi"]
-        command = gunicorn if self._is_django else ["uvicorn", self._app, "--fd", "{fd}"]
+        command = gunicorn if self._is_django else ["uvicorn", "shop.web:app", "--fd", "{fd}"]
         with serving(self.folder, self._variables, *command) as (web, client):
             self._programs.append(web)
             yield web, client
