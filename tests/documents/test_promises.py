@@ -63,7 +63,7 @@ def test_a_connection_string_can_choose_a_read_only_replica():
 
 @pytest.mark.parametrize("version", ["4.1.1", "23.10", "26.1"])
 async def test_every_server_pushes_the_event_of_a_link_to_a_forbidden_stream(version, autojump_clock):
-    """docs/guides/metadata.md."""
+    """docs/guides/permissions.md."""
     async with (
         open_node(port=None, version=version, users={"jane": User("secret")}) as node,
         open_connection(node.settings, connect=node.connect) as conn,
