@@ -1,1 +1,1 @@
-"""Listeners, which call a handler for each event. docs/internals/architecture.md follows an event through them."""
+"""Listeners, which call a handler for each event. docs/internals/listeners.md follows an event through them."""
