@@ -3,8 +3,8 @@
 A short one goes into `main` of the program in docs/index.md first, as that page says. The examples of a page share a
 folder and a server, which is a node that keeps its log in a file. All nodes are in memory under a mock clock, so a
 program that waits for events for ever ends after a minute that takes no time. A block of `text` shows the output of the
-example before it. Programs that read `DATABASE_URL` run in processes of their own, with a real PostgreSQL.
-So do those for asyncio and blocking code, with a node on a port. test_web_services.py runs those with FastAPI.
+example before it. Programs for asyncio and blocking code run in processes of their own, with a node on a port.
+test_web_services.py runs those with FastAPI.
 """
 
 import logging
@@ -25,11 +25,8 @@ from trio.testing import MockClock
 import trio_extreme
 import trio_extreme.embedded
 from tests.documents.pages import PAGES, ROOT
-from tests.support.postgres import dsn, postgres
 from trio_extreme.cli.root import commands
-from trio_extreme.embedded import open_node, run_inline
-
-__all__ = ["dsn", "postgres"]
+from trio_extreme.embedded import run_inline
 
 pytestmark = pytest.mark.slow
 
@@ -91,7 +88,7 @@ def folder(tmp_path, monkeypatch):
 
 
 @pytest.fixture
-def in_memory(folder, monkeypatch):
+def in_memory(page, folder, monkeypatch):
     """Nodes without sockets, connections to the newest of them, and no threads, for which a mock clock cannot wait."""
     nodes, run = [], trio.run
 
@@ -107,8 +104,10 @@ def in_memory(folder, monkeypatch):
             yield connection
 
     async def with_server(main):
-        server = trio_extreme.embedded.open_node(path=folder / "server.db", projections=True, run_sync=run_inline)
-        async with server:
+        options = {"path": folder / "server.db", "projections": True, "run_sync": run_inline}
+        if page.stem == "tutorial":
+            (options["version"],) = re.findall(r"serve --as (\S+)", page.read_text("utf-8"))
+        async with trio_extreme.embedded.open_node(**options):
             with trio.move_on_after(MINUTE):
                 await main()
 
@@ -185,33 +184,10 @@ def test_the_programs_without_trio_print_the_output_that_their_page_shows(page, 
         assert (ended.returncode, ended.stderr, ended.stdout) == (0, "", output)
 
 
-def with_postgres(page):
-    return [source for kind, source, _ in examples_of(page) if kind.startswith("postgres")]
-
-
-def test_each_program_with_postgres_has_a_test_below():
-    tested = {"read-models": 2}
-    assert {page.stem: len(with_postgres(page)) for page in PAGES if with_postgres(page)} == tested
-
-
-@pytest.mark.postgres
-async def test_two_replicas_in_postgres_print_the_output_that_their_page_shows(dsn):
-    page = ROOT / "docs/guides/read-models.md"
-    program, first = with_postgres(page)
-    (second,) = re.findall(r"it prints `(.+?)`", page.read_text("utf-8"))
-    async with open_node(version="22.10") as node, trio.open_nursery() as nursery:
-        url = f"eventstore://admin:changeit@127.0.0.1:{node.port}"
-        environment = os.environ | {"DATABASE_URL": dsn, "TRIO_EXTREME_URL": url, "PYTHONPATH": str(ROOT)}
-        start = partial(trio.run_process, [sys.executable, "-c", program], env=environment, stdout=subprocess.PIPE)
-        for output in (first, f"{second}\n"):
-            replica = await nursery.start(start)
-            printed = b""
-            async with replica.stdout:
-                async for chunk in replica.stdout:
-                    if (printed := printed + chunk).endswith(b"\n"):
-                        break
-            assert printed.decode() == output
-        nursery.cancel_scope.cancel()
+def test_each_program_with_postgres_has_a_test():
+    """test_read_models.py runs this one."""
+    kinds = [(page.stem, kind) for page in PAGES for kind, _, _ in examples_of(page) if kind.startswith("postgres")]
+    assert kinds == [("read-models", "postgres")]
 
 
 def command_lines():
