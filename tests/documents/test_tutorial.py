@@ -1,0 +1,157 @@
+"""The tutorial's replicas, deploy and restore, with its own programs and commands, on Trio and on asyncio."""
+
+import os
+import re
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from tests.documents.pages import ROOT, read_page
+from tests.examples.processes import TIMEOUT, running
+from tests.examples.shop import save
+from tests.support.postgres import dsn, free_port, postgres, query
+
+__all__ = ["dsn", "postgres"]
+
+pytestmark = [pytest.mark.slow, pytest.mark.postgres]
+
+PAGE = read_page("tutorial")
+
+
+def block_with(text):
+    (block,) = [each for each in re.findall(r"^```\w+\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE) if text in each]
+    return block
+
+
+def replaced(source, old, new):
+    assert source.count(old) == 1, old
+    return source.replace(old, new)
+
+
+def for_asyncio(source):
+    """Make the changes of the tutorial's section on asyncio."""
+    (sentence,) = re.findall(r"- Import (`open_connection`.+?) from\s+`trio_extreme.aio`", PAGE, re.DOTALL)
+    names = ", ".join(re.findall(r"`(\w+)`", sentence))
+    # The later import replaces the names of the earlier one.
+    source = re.sub(
+        r"from trio_extreme import (\([^)]+\)|.+)\n", rf"\g<0>from trio_extreme.aio import {names}\n", source
+    )
+    source = re.sub(r"async def wait_for_signal.+\n(.+\n)+", block_with("add_signal_handler"), source)
+    return source.replace("import trio\n", "import asyncio\n").replace("trio.run(main)", "asyncio.run(main())")
+
+
+class Reader:
+    """Someone who follows the tutorial in a folder, with a free port in place of 2113."""
+
+    def __init__(self, stack, folder, dsn, adapt):
+        self._stack, self._folder, self._dsn, self._adapt = stack, folder, dsn, adapt
+        self._port = free_port()
+        # An edit can leave the time of a file unchanged, so that Python would use its old bytecode.
+        self._variables = {"DATABASE_URL": dsn, "PYTHONDONTWRITEBYTECODE": "1", "PYTHONUNBUFFERED": "1"}
+        self._programs = {
+            "shop.py": block_with("def sell_one"),
+            "report.py": block_with("def sales_report(conn, path)"),
+            "replica.py": block_with("standby=True"),
+            "give_back.py": block_with("[Returned(1)]"),
+            "rebuild.py": block_with(".rebuild("),
+        }
+        self._save()
+
+    def _save(self):
+        save(self._folder, {name: self._adapt(self._with_port(text)) for name, text in self._programs.items()})
+
+    def _with_port(self, text):
+        return text.replace(":2113", f":{self._port}")
+
+    def add_returns(self):
+        shop = replaced(self._programs["shop.py"], "StockEvent = Delivered | Sold\n", block_with("class Returned"))
+        replica = replaced(self._programs["replica.py"], "import SERVER,", "import SERVER, Returned,")
+        replica = replaced(replica, "def sales_report", block_with("def count_return") + "def sales_report")
+        self._programs |= {"shop.py": shop, "replica.py": replica}
+        self._save()
+
+    def use_a_version(self):
+        (argument,) = re.findall(r"`(version=ReadModelVersion.+?)`", PAGE)
+        replica = replaced(self._programs["replica.py"], "setup=SETUP", f"setup=SETUP, {argument}")
+        self._programs["replica.py"] = replaced(replica, "    ALL,\n", "    ALL,\n    ReadModelVersion,\n")
+        self._save()
+
+    def start(self, *arguments):
+        return self._stack.enter_context(running(self._folder, self._variables, *arguments))
+
+    def run(self, name):
+        program = self.start(name)
+        return program.process.wait(TIMEOUT), program.log
+
+    def start_node(self, file="shop.db"):
+        _, *words = block_with("trio-extreme serve").replace("shop.db", file).split()
+        node = self.start("trio_extreme", *words, "--http-port", str(self._port))
+        node.until(lambda: str(self._port) in node.log)
+        return node
+
+    def start_standby(self):
+        replica = self.start("replica")
+        replica.until(lambda: "waits while another replica works" in replica.log)
+        return replica
+
+    def run_commands(self, text):
+        """Run a block of shell commands, with the variable that the section on backups exports."""
+        script = self._with_port(f"{block_with('export TRIO_EXTREME_URL').splitlines()[0]}\n{block_with(text)}")
+        path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+        environment = os.environ | {"PATH": path, "PYTHONPATH": str(ROOT)}
+        subprocess.run(["/bin/sh", "-ec", script], cwd=self._folder, env=environment, timeout=TIMEOUT, check=True)
+
+    def wait_for_sales(self, replica, count, table="sales"):
+        replica.until(lambda: query(self._dsn, "SELECT to_regclass(%s)", [table]) != [(None,)])
+        replica.until(lambda: query(self._dsn, f"TABLE {table}") == [("tea", count)])
+
+
+@pytest.fixture(params=[str, for_asyncio], ids=["trio", "asyncio"])
+def reader(request, tmp_path, dsn):
+    with ExitStack() as stack:
+        yield Reader(stack, tmp_path, dsn, request.param)
+
+
+def test_two_replicas_go_through_restarts_a_deploy_and_a_restore(reader, postgres):
+    node = reader.start_node()
+    assert reader.run("shop") == (0, block_with("0 Delivered"))
+    report = reader.start("report")
+    report.until(lambda: report.log == block_with("sold tea 1"))
+    report.terminate()
+    active = reader.start("replica")
+    reader.wait_for_sales(active, 1)
+    standby = reader.start_standby()
+
+    active.process.kill()
+    node.terminate()
+    postgres.stop()
+    postgres.start()
+    node = reader.start_node()
+    assert reader.run("shop")[0] == 0
+    reader.wait_for_sales(standby, 2)
+
+    # The event is written too early, while the active replica still has the old code.
+    reader.add_returns()
+    old, new = standby, reader.start_standby()
+    assert reader.run("give_back") == (0, "")
+    assert (old.process.wait(TIMEOUT), "UnknownEventType" in old.log) == (1, True)
+    reader.wait_for_sales(new, 1)
+
+    reader.run_commands("trio-extreme export")
+    assert reader.run("shop")[0] == 0
+    reader.wait_for_sales(new, 2)
+    assert new.terminate() == 0
+    node.terminate()
+    reader.start_node("restored.db")
+    reader.run_commands("import --restore")
+    code, log = reader.run("replica")
+    assert (code, "call rebuild()" in log) == (1, True), log
+
+    assert reader.run("rebuild") == (0, "")
+    reader.wait_for_sales(reader.start("replica"), 1)
+
+    reader.use_a_version()
+    reader.wait_for_sales(reader.start("replica"), 1, "sales_v20270104_0930.sales")
