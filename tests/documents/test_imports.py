@@ -13,7 +13,7 @@ import pytest
 
 from tests.documents.pages import PAGES, ROOT
 
-WITH_EXAMPLES = [page for page in PAGES if page.stem != "api"]
+WITH_EXAMPLES = [page for page in PAGES if "api" not in (page.stem, page.parent.name)]
 """The blocks of the reference are signatures."""
 BLOCK = re.compile(r"^ *```(python|py)\n(.*?)^ *```$", re.DOTALL | re.MULTILINE)
 GIVEN = {"conn", "node", *vars(builtins)}
