@@ -25,8 +25,9 @@ release = version = version_of("trio-extreme")
 extensions = ["myst_parser"]
 html_theme = "furo"
 html_title = f"{project} {release}"
-html_static_path = ["site/site.css"]
+html_static_path = ["site/site.css", "site/site.js"]
 html_css_files = ["site.css"]
+html_js_files = ["site.js"]
 source_suffix = {".md": "markdown", ".include": "markdown"}
 
 myst_heading_anchors = 4
@@ -40,14 +41,21 @@ INCLUDES = {ROOT / stub.read_text("utf-8").strip(): stub for stub in DOCS.glob("
 """Sphinx reads only this folder. A Markdown file outside it gets a page through a stub that has the file's path."""
 
 
+def toctree(text: str, caption: str = "") -> str:
+    """Return a directive that adds each page to the sidebar that `text` links to without an anchor."""
+    if not (pages := re.findall(r"\]\(([\w/-]+)\.md\)", text)):
+        return ""
+    return "\n".join(["", "```{toctree}", ":hidden:", *([f":caption: {caption}"] if caption else []), *pages, "```\n"])
+
+
 def add_sidebar(_app: Sphinx, page: str, source: list[str]) -> None:
     """List the pages in the sidebar under the headings of the index, followed by the files outside this folder."""
     if page == "index":
         for section in source[0].split("\n## ")[1:]:
-            caption = section.partition("\n")[0]
-            if pages := re.findall(r"\]\(([\w/-]+)\.md\)", section):
-                source[0] += f"\n```{{toctree}}\n:hidden:\n:caption: {caption}\n" + "\n".join(pages) + "\n```\n"
+            source[0] += toctree(section, caption=section.partition("\n")[0])
         source[0] += "\n```{toctree}\n:hidden:\n:glob:\n:caption: Project\nsite/*\n```\n"
+    elif page == "reference/api":
+        source[0] += toctree(source[0].partition("\n## All names\n")[2])
 
 
 def target_of(file: Path, link: re.Match[str]) -> Path:

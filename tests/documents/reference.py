@@ -205,8 +205,9 @@ def summary(doc):
 
 def describe_face(module, introduction, own_names, described):
     opening = ["open_connection", "open_admin", "run_listeners"]
-    same = [f"`{name}`" for name in import_module(module).__all__ if name not in [*opening, *own_names]]
-    yield fill(f"{introduction} It has {', '.join(same)}, with the methods that are described for Trio.", 120)
+    same = [name for name in import_module(module).__all__ if name not in [*opening, *own_names]]
+    links = [described.link(each) if (each := find(PACKAGE, name)) else f"`{name}`" for name in same]
+    yield f"{introduction} It has {', '.join(links)}, with the methods that are described for Trio."
     for name in [*opening, *own_names]:
         _, *blocks = describe(find(module, name), described)
         yield from [f"## `{module.removeprefix(f'{PACKAGE}.')}.{name}`", *blocks]

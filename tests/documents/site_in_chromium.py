@@ -64,10 +64,32 @@ def test_a_link_to_the_benchmarks_leads_to_their_section_with_its_tables(site, p
 
 def test_the_index_shows_each_guarantee_of_the_readme(site, page):
     section = (ROOT / "README.md").read_text("utf-8").partition("\n## Guarantees\n")[2].partition("\n## ")[0]
-    guarantees = re.findall(r"^- \*\*(.+?)\*\*", section, re.MULTILINE)
+    guarantees = re.findall(r"^- (\S+ \S+)", section, re.MULTILINE)
     assert guarantees
     visit(page, site / "index.html")
-    assert page.locator("#guarantees li strong:first-child").all_inner_texts() == guarantees
+    assert [" ".join(item.split()[:2]) for item in page.locator("#guarantees li").all_inner_texts()] == guarantees
+
+
+@pytest.mark.parametrize("width", [1100, 1300, 1366, 1440, 1920])
+@pytest.mark.parametrize(
+    ("file", "section"), [("guides/web-services", "deploy"), ("reference/api/listeners-api", "handlers")]
+)
+def test_a_long_page_shows_one_list_of_its_sections(site, page, width, file, section):
+    visit(page, site / f"{file}.html", width)
+    links = page.locator(f"aside a[href='#{section}']:visible").all()
+    boxes = [link.bounding_box() for link in links]
+    assert sum(box["x"] >= 0 and box["x"] + box["width"] <= width for box in boxes) == 1
+    assert page.evaluate("document.documentElement.scrollWidth") <= width
+
+
+def test_the_sidebar_opens_only_the_group_of_the_page_and_leads_to_the_others(site, page):
+    visit(page, site / "guides/dead-letters.html")
+    assert page.locator(".sidebar-tree details[open] > summary").all_text_contents() == ["Build read models"]
+    assert page.locator(".sidebar-tree .toctree-l1:visible").count() < 15
+    page.locator(".sidebar-tree summary", has_text="Reference").click()
+    page.locator(".sidebar-tree").get_by_role("link", name="API reference").click()
+    page.locator(".sidebar-tree").get_by_role("link", name="trio_extreme.aio").click()
+    page.wait_for_url("**/api/aio-api.html")
 
 
 def test_each_link_leads_to_a_page_and_a_heading_of_the_site(site):

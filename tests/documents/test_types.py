@@ -21,7 +21,10 @@ MODULES = {"shop.py", "sales.py"}
 def programs():
     """Return each example that creates a listener, or opens a connection from the environment."""
     found = {"partitions.py": in_template(block_with("partitions=16", page="partitions"))}
-    found["live_updates.py"] = block_with("FastAPI(", page="live-updates")
+    found["feed_on_trio.py"] = block_with("trio.run(", page="live-updates")
+    found["feed_on_asyncio.py"] = block_with("aio.lifespan", page="live-updates")
+    found["orders.py"] = block_with("trio.run(", page="web-services")
+    found["replica.py"] = block_with("standby=True", page="tutorial")
     for page in MANUAL:
         for number, (kind, source, name) in enumerate(examples_of(page)):
             if name in MODULES:

@@ -21,6 +21,7 @@ __all__ = ["dsn", "postgres", "silent_host"]
 
 _FILE = re.compile(r"`(shop/\w+\.py)`(?:(?!\n\n).)*\n\n```py\n(.*?)```", re.DOTALL)
 SERVICE = {"shop/__init__.py": "", **dict(_FILE.findall(read_page("web-services")))}
+(ON_TRIO,) = re.findall(r"`orders\.py`:\n\n```py\n(.*?)```", read_page("web-services"), re.DOTALL)
 TESTS = dict(_FILE.findall(read_page("testing")))
 
 NO_DEAD_LETTERS = ("on_error=DeadLetter(),  #", "#")
@@ -79,6 +80,10 @@ class Deployment:
             serving(self.folder, self.variables, "uvicorn", "shop.web:app", "--fd", "{fd}")
         )
 
+    def start_on_trio(self, *changes):
+        save(self.folder, edited_files({"orders.py": ON_TRIO}, *changes))
+        return self._stack.enter_context(serving(self.folder, self.variables | {"BIND": "fd://{fd}"}, "orders"))
+
     def append(self, stream, event):
         with blocking.open_connection(self.url) as conn:
             conn.append(stream, event)
@@ -125,6 +130,33 @@ def test_two_replicas_count_each_order_once_and_tell_the_partners(service, event
         ids = {str(event.id) for event in conn.read_all(filter=Filter.by_stream("orders-"))}
     received = service.partners.received
     second.until(lambda: set(received["/mail"]) == set(received["/warehouse"]) == ids)
+
+
+@pytest.mark.postgres
+def test_two_replicas_on_trio_count_each_order_once(service, event_store_server):
+    first, to_first = service.start_on_trio()
+    assert order(to_first, 1).json() == 1
+    second, to_second = service.start_on_trio()
+    assert [order(to_second, each).json() for each in (1, 2)] == [1, 2]
+    first.until(lambda: to_first.get("/sales").json() == {"tea": 2})
+    assert order(to_first, 3, "\0").status_code == 422
+    assert [client.get("/ready").status_code for client in (to_first, to_second)] == [200, 200]
+    assert first.terminate() == 0
+    assert not re.search("Traceback|WARNING", first.log + second.log)
+
+    event_store_server.call(lambda node: node.faults.kill())
+    assert (order(to_second, 3).status_code, to_second.get("/ready").status_code) == (503, 503)
+    event_store_server.call(lambda node: node.faults.start())
+    second.until(lambda: order(to_second, 3).status_code == 200)
+    second.until(lambda: to_second.get("/sales").json() == {"tea": 3})
+
+
+@pytest.mark.postgres
+def test_a_replica_on_trio_exits_when_its_listener_fails(service):
+    replica, client = service.start_on_trio(("on_error=es.DeadLetter(),  #", "#"))
+    assert order(client, 1).json() == 1
+    service.append("orders-ben", NewEvent("Unheard"))
+    assert (replica.process.wait(TIMEOUT), "UnknownEventType" in replica.log) == (1, True)
 
 
 @pytest.mark.postgres

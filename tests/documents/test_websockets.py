@@ -1,4 +1,4 @@
-"""The WebSocket example of docs/guides/live-updates.md.
+"""The WebSocket example for asyncio of docs/guides/live-updates.md.
 
 The tests call the ASGI application as a web server would. A client can then stall without filling a socket's buffers.
 """
@@ -18,7 +18,7 @@ from trio_extreme import ANY, NewEvent, StreamDeleted, aio
 pytestmark = pytest.mark.slow
 
 BLOCKS = re.findall(r"^```py\n(.*?)^```$", read_page("live-updates"), re.DOTALL | re.MULTILINE)
-(SOURCE,) = [block for block in BLOCKS if "WebSocket" in block]
+(SOURCE,) = [block for block in BLOCKS if "aio.lifespan" in block]
 TIMEOUT = 30
 
 

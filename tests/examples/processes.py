@@ -75,6 +75,7 @@ def serving(folder, variables, *arguments):
     """Run a web server that inherits its socket, whose number replaces `{fd}`. Yield it, and a client for it."""
     with socket.create_server(("127.0.0.1", 0)) as listening:
         fd, url = listening.fileno(), f"http://127.0.0.1:{listening.getsockname()[1]}"
+        variables = {name: value.replace("{fd}", str(fd)) for name, value in variables.items()}
         # A connection for each request, so that all workers get some.
         limits = httpx.Limits(max_keepalive_connections=0)
         with (
