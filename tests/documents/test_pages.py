@@ -71,15 +71,18 @@ def test_every_logger_is_listed():
     "page", [*PAGES, pytest.param(ROOT / "tests/README.md", id="tests")], ids=lambda page: page.stem
 )
 def test_link_targets_exist(page):
-    for target, _, anchor in re.findall(r"\]\((?!https?:)([^)#]*)(#?)([^)]*)\)", page.read_text("utf-8")):
+    for target, _, anchor in re.findall(r"\]\((?!https?:)([^)#]*)(#?)([^)]*)\)", prose_of(page)):
         linked = page.parent / target if target else page
         assert linked.exists(), target
         assert not anchor or anchor in anchors_of(linked), f"{target}#{anchor}"
 
 
+def prose_of(page):
+    return re.sub(r"^```.*?^```$", "", page.read_text("utf-8"), flags=re.DOTALL | re.MULTILINE)
+
+
 def headings_of(page):
-    prose = re.sub(r"^```.*?^```$", "", page.read_text("utf-8"), flags=re.DOTALL | re.MULTILINE)
-    return re.findall(r"^#+ (.+)$", prose, re.MULTILINE)
+    return re.findall(r"^#+ (.+)$", prose_of(page), re.MULTILINE)
 
 
 def anchors_of(page):
@@ -145,7 +148,8 @@ def references_in(file):
         # The parser joins the parts of a message that spans several lines.
         texts = [str(node.value) for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Constant)]
         texts.append(" ".join(re.findall(r"#:? (.*)", source)))
-    pattern = r'(?:"([^"]+)" (?:in|of) `?)?(?<![\w/])(docs/[\w/-]+\.md)(?:#([\w-]+))?'
+    # After a colon, the path is that of an earlier commit, as in `git show`.
+    pattern = r'(?:"([^"]+)" (?:in|of) `?)?(?<![\w/:])(docs/[\w/-]+\.md)(?:#([\w-]+))?'
     return {found for text in texts for found in re.findall(pattern, " ".join(text.split()))}
 
 
