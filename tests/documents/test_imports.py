@@ -13,12 +13,12 @@ import pytest
 
 from tests.documents.pages import PAGES, ROOT
 
-WITH_EXAMPLES = [page for page in PAGES if page.stem != "api"]
+WITH_EXAMPLES = [page for page in PAGES if "api" not in (page.stem, page.parent.name)]
 """The blocks of the reference are signatures."""
 BLOCK = re.compile(r"^ *```(python|py)\n(.*?)^ *```$", re.DOTALL | re.MULTILINE)
 GIVEN = {"conn", "node", *vars(builtins)}
 """docs/index.md introduces the first two."""
-EXTENDED = {"versioned-deploys": "examples/shop/reports.py"}
+EXTENDED = dict.fromkeys(["versioned-deploys", "sqlalchemy"], "examples/shop/reports.py")
 """By page, the file that its blocks change."""
 
 
