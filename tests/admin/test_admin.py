@@ -36,6 +36,7 @@ from trio_extreme import (
     open_admin,
     open_connection,
 )
+from trio_extreme.admin.sharing import LIFETIME
 from trio_extreme.embedded import VERSIONS, open_cluster, open_node
 from trio_extreme.net.http import Response, serve
 
@@ -391,7 +392,7 @@ def usual_cases():
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "grpc", "of_all"), list(usual_cases()))
 async def test_cancelled_at_each_step(name, grpc, of_all, autojump_clock):
-    """Nothing stays open, and the next call is answered."""
+    """Nothing stays open, except a shared connection for its lifetime, and the next call is answered."""
     streams = []
     version = "26.2" if name == "truncate_parked" else "20.10"
     async with open_node(port=None, version=version, projections=True) as node:
@@ -410,6 +411,8 @@ async def test_cancelled_at_each_step(name, grpc, of_all, autojump_clock):
                 accounts.create("jane", "Jane", ("staff",), "secret")
                 with cancelled_at(step, of_all=of_all) as instrument:
                     await ACTIONS[name](admin)
+                if grpc:
+                    await trio.sleep(LIFETIME + 1)
                 for stream in streams:
                     with pytest.raises(trio.ClosedResourceError):
                         await stream.receive_some()
