@@ -50,3 +50,10 @@ def test_a_command_imports_neither_other_commands_nor_the_node():
 def test_every_command_is_listed():
     files = [path for path in Path(cli.__file__).parent.glob("*.py") if "\n@click." in path.read_text("utf-8")]
     assert {path.stem.rstrip("_") for path in files} - {"root"} == set(commands.commands)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("command", ["append", "import"])
+def test_writing_events_imports_neither_admin_nor_the_copier(command):
+    _, imported = run_and_list_imports(command, "--help")
+    assert imported.isdisjoint({"admin.admin", "copying.copier", "copying.check"})

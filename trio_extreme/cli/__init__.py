@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 from collections.abc import Sequence
 from typing import NoReturn
@@ -16,6 +17,9 @@ _EXTRA = ("click", "rich")
 @clears_locals
 def main(arguments: Sequence[str] | None = None) -> NoReturn:
     """Run the command line and exit. The arguments are those of the process unless given."""
+    if arguments is None:
+        # The process is ours, and its modules never become garbage.
+        gc.freeze()
     try:
         # Imported late, so that users without the extra `cli` get a sentence and no traceback.
         from trio_extreme.cli.root import run_command_line  # noqa: PLC0415

@@ -222,35 +222,47 @@ def _from_http_format(members: dict[str, Any], texts: dict[str, str]) -> tuple[d
 
 # Event numbers have fewer digits, and Python refuses to convert numbers with thousands of them.
 _DECODER = json.JSONDecoder(parse_constant=_refuse_constant, parse_int=lambda digits: int(digits[:40]))
-_BEFORE_KEY = re.compile(r"[\s{,]*(?=\")")
-_BEFORE_VALUE = re.compile(r"\s*:\s*")
+_SPACE = r"[ \t\n\r]*"
+_KEY = rf'{_SPACE}"([^"\\\x00-\x1f]*(?:\\.[^"\\\x00-\x1f]*)*+)"{_SPACE}:{_SPACE}'
+_OPENING = re.compile(rf"{_SPACE}\{{(?:{_KEY}|{_SPACE}\}}{_SPACE}\Z)")
+_FOLLOWING = re.compile(rf"{_SPACE}(?:,{_KEY}|\}}{_SPACE}\Z)")
+"""These two match up to the next value, or to the end of the object. In that case they have no key."""
 
 
 def read_object(text: str) -> tuple[dict[str, Any], dict[str, str]]:
     """Return the members of a JSON object, and how each value is spelled. Raises `InvalidArgument`."""
-    try:
-        # The result is not kept: a value can take thirty times the memory of its text, and is parsed again below.
-        is_object = isinstance(_DECODER.decode(text), dict)
-    except (ValueError, RecursionError) as error:
-        msg = f"not JSON: {error}"
-        if text.startswith("<"):
-            msg = "not JSON, but XML, such as an Atom feed; `trio-extreme export` prints a stream as JSON"
-        elif isinstance(error, json.JSONDecodeError):
-            line = f" in line {line_of(error)}" if "\n" in text.strip() else ""
-            msg = f"not JSON: {error.msg.removesuffix(' at')}{line} at {text[error.pos : error.pos + 20]!r}"
-        raise InvalidArgument(msg) from None
-    if not is_object:
-        raise InvalidArgument("not a JSON object with braces")
     members: dict[str, Any] = {}
-    found: dict[str, str] = {}
-    at = 0
-    while key := _BEFORE_KEY.match(text, at):
-        name, colon = _DECODER.raw_decode(text, key.end())
-        value = _BEFORE_VALUE.match(text, colon)
-        assert value is not None
-        members[name], at = _DECODER.raw_decode(text, value.end())
-        found[name] = text[value.end() : at]
-    return members, found
+    spellings: dict[str, str] = {}
+    found = _OPENING.match(text)
+    try:
+        while found is not None:
+            if (key := found[1]) is None:
+                return members, spellings
+            if "\\" in key:
+                key = json.loads(f'"{key}"')
+            start = found.end()
+            members[key], end = _DECODER.raw_decode(text, start)
+            spellings[key] = text[start:end]
+            found = _FOLLOWING.match(text, end)
+    except (ValueError, RecursionError):
+        pass
+    # A value can take thirty times the memory of its text, and is about to be parsed again.
+    del members
+    raise InvalidArgument(_explain_invalid(text))
+
+
+def _explain_invalid(text: str) -> str:
+    """Return why a text is no JSON object."""
+    try:
+        _DECODER.decode(text)
+    except (ValueError, RecursionError) as error:
+        if text.startswith("<"):
+            return "not JSON, but XML, such as an Atom feed; `trio-extreme export` prints a stream as JSON"
+        if isinstance(error, json.JSONDecodeError):
+            line = f" in line {line_of(error)}" if "\n" in text.strip() else ""
+            return f"not JSON: {error.msg.removesuffix(' at')}{line} at {text[error.pos : error.pos + 20]!r}"
+        return f"not JSON: {error}"
+    return "not a JSON object with braces"
 
 
 _UNESCAPED = r'[^"\\\x00-\x1f]*'
@@ -264,7 +276,7 @@ _CONTENT_DECODER = json.JSONDecoder(parse_constant=_refuse_constant)
 
 
 def _read_exported(text: str) -> tuple[dict[str, Any], dict[str, str]] | None:
-    """Do the work of `read_object` in one pass, if a line has the layout of `export`. Return None for any other text.
+    """Do the work of `read_object` faster, if a line has the layout of `export`. Return None for any other text.
 
     Only the spellings of data and metadata are returned. `read_object` remains the one that explains errors.
     """

@@ -5,9 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from rich.console import Console
-from rich.progress import BarColumn, MofNCompleteColumn, Progress, TaskProgressColumn, TextColumn, TimeElapsedColumn
-
 from trio_extreme.cli.shared.output import clean, stderr_is_terminal
 
 
@@ -16,9 +13,15 @@ def progress_bar(
     name: str, total: int | None, *, percent: bool = True, hidden: bool = False
 ) -> Iterator[Callable[..., None]]:
     """Show a bar with percentages or counts. Yields a function that takes how much is done, and perhaps a new name."""
-    count = TaskProgressColumn() if percent else MofNCompleteColumn()
-    columns = (TextColumn("{task.description:<28}", markup=False), BarColumn(), count, TimeElapsedColumn())
-    disable = hidden or not stderr_is_terminal()
-    with Progress(*columns, console=Console(stderr=True), transient=True, disable=disable) as bar:
+    if hidden or not stderr_is_terminal():
+        yield lambda done, name=name: None  # noqa: ARG005 - there is no bar
+        return
+    # Imported late, because that takes as long as a short command.
+    from rich import console, progress  # noqa: PLC0415
+
+    count = progress.TaskProgressColumn() if percent else progress.MofNCompleteColumn()
+    title = progress.TextColumn("{task.description:<28}", markup=False)
+    columns = (title, progress.BarColumn(), count, progress.TimeElapsedColumn())
+    with progress.Progress(*columns, console=console.Console(stderr=True), transient=True) as bar:
         task = bar.add_task(clean(name), total=total)
         yield lambda done, name=name: bar.update(task, completed=done, description=clean(name))
