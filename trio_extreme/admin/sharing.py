@@ -101,7 +101,7 @@ class SharedChannel:
                     self._opening_ended.set()
                     await self._watch()
                     self._is_retired = True
-        except Exception as error:  # noqa: BLE001 - the first borrower raises it
+        except Exception as error:  # noqa: BLE001 - the first borrower raises it, or the borrowers find the channel ended
             self._error = error
         finally:
             self._is_retired = True

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+import rich  # noqa: F401 - if it is missing, the command must say so before it begins
+
 from trio_extreme.cli.shared.output import clean, stderr_is_terminal
 
 
