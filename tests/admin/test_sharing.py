@@ -1,5 +1,6 @@
 """Over gRPC, the reads of an `Admin` share a connection, and none of them fails because of that."""
 
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from itertools import count, cycle
 
@@ -27,6 +28,7 @@ from trio_extreme.embedded import open_cluster, open_node
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 ROUND_TRIP = 1 / 16
+BALANCER = "esdb://admin:changeit@balancer:2113?tls=false"
 
 
 class Line(Http2Only):
@@ -413,6 +415,48 @@ async def test_a_read_finds_the_leader_behind_a_load_balancer(cluster):
         node = next(nodes)
         return await node.connect("", node.http_port)
 
-    async with admin_on(Network(balance), "esdb://admin:changeit@balancer:2113?tls=false") as admin:
+    async with admin_on(Network(balance), BALANCER) as admin:
         for _ in range(3):
             assert await seconds_of(assert_reads(admin)) == 0
+
+
+async def test_a_load_balancer_is_asked_again_if_its_node_knows_no_leader(cluster):
+    isolated = cluster.replicas[0]
+    targets = [isolated]
+
+    async def balance(_host, _port):
+        node = targets.pop() if targets else cluster.master
+        return await node.connect("", node.http_port)
+
+    cluster.isolate(isolated)
+    await trio.sleep(10)
+    async with admin_on(Network(balance), BALANCER) as admin:
+        await admin.users()
+        assert not targets
+        await admin.create_user("jane", "secret")
+        assert "jane" in [user.login for user in await admin.users()]
+
+
+async def test_a_read_that_waits_tries_other_nodes_of_a_load_balancer(nursery, node):
+    stuck = GrpcServer(nursery, {LIST: Answer(status="UNAVAILABLE", details="Server Is Not Ready")})
+    network = Network(stuck.connect)
+
+    async def repair():
+        await trio.sleep(1)
+        network.target = lambda *_: node.connect("", node.http_port)
+
+    nursery.start_soon(repair)
+    async with admin_on(network, BALANCER) as admin:
+        assert 1 <= await seconds_of(assert_reads(admin)) < 2
+
+
+async def test_another_run_opens_connections_of_its_own(network, admin):
+    async def refuse(_host, _port):
+        await trio.lowlevel.checkpoint()
+        raise ConnectionRefusedError
+
+    await assert_reads(admin)
+    network.target = refuse
+    with ThreadPoolExecutor() as pool, pytest.raises(ConnectFailed):
+        pool.submit(trio.run, admin.groups).result()
+    await assert_reads(admin)
