@@ -6,6 +6,7 @@ from itertools import count, cycle
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from tests.admin.administering import LIST, URL, Http2Only
 from tests.admin.clusters import ADDRESSES
@@ -176,6 +177,14 @@ async def test_reads_wait_for_a_server_that_pauses(node, admin):
     assert await seconds_of(read_at_once(admin, 3)) == pytest.approx(10)
 
 
+async def test_a_read_on_a_very_slow_link_survives_that_a_later_read_gives_up_its_connection(node, admin):
+    with node.faults.delay(5):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(assert_reads, admin)
+            await trio.sleep(6)
+            await assert_reads(admin)
+
+
 async def test_a_silent_connection_is_found_within_a_short_timeout(node, network):
     async with admin_on(network, node.settings.replace(operation_timeout=1)) as admin:
         await assert_reads(admin)
@@ -279,8 +288,8 @@ async def test_the_end_of_the_block_ends_the_reads_of_other_tasks(node, network)
 async def test_a_cancelled_block_can_still_read_under_a_shield(node, network):
     with trio.CancelScope() as scope:
         async with open_admin(node.settings, connect=network.connect) as admin:
-            scope.cancel()
-            with trio.CancelScope(shield=True):
+            scope.deadline = trio.current_time() + 1.5 * ROUND_TRIP
+            with trio.CancelScope(shield=True), node.faults.delay(ROUND_TRIP):
                 await assert_reads(admin)
     assert (len(network.lines), network.open_lines) == (1, 0)
 
@@ -458,5 +467,5 @@ async def test_another_run_opens_connections_of_its_own(network, admin):
     await assert_reads(admin)
     network.target = refuse
     with ThreadPoolExecutor() as pool, pytest.raises(ConnectFailed):
-        pool.submit(trio.run, admin.groups).result()
+        pool.submit(trio.run, admin.groups, clock=MockClock(autojump_threshold=0)).result()
     await assert_reads(admin)

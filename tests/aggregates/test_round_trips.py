@@ -66,9 +66,10 @@ async def test_a_cached_history_has_the_window_although_its_first_call_had_no_id
     job = Jobs(conn)
     await job().decide("a", deposit(1, 2, 3, 4, 5), id="first")
     await take_snapshot(job())
+    await append_ones(conn, 1)
     cached = job(cache_size=100)
     await (cached.load("a") if first_call == "load" else cached.decide("a", deposit()))
-    assert job.applied == []
+    assert job.applied == [1]
     assert (await cached.decide("a", never, id="first")).is_repeat
 
 
