@@ -1,4 +1,4 @@
-"""BEGIN, the move of the checkpoint and deferred statements share a round trip. Each event is still applied once."""
+"""BEGIN, the move of the checkpoint, statements and COMMIT share round trips. Each event is still applied once."""
 
 import ssl
 from collections import Counter
@@ -98,16 +98,22 @@ async def test_a_replica_that_loses_the_race_runs_no_statement(postgres, dsn, ad
     assert (log.count("ERROR:"), log.count("WARNING:")) == (len(races), 0)
 
 
-async def test_a_lost_race_without_deferred_statements_is_no_error_of_the_server(postgres, dsn):
+@pytest.mark.parametrize(("method", "errors"), [("execute", 1), ("fetchall", 0), (None, 0)])
+async def test_only_a_statement_that_follows_a_lost_race_needs_an_error_of_the_server(postgres, dsn, method, errors):
+    async def lose():
+        async with begin(0) as db:
+            if method is not None:
+                await getattr(db, method)(f"{SELL} RETURNING id", ["lost"])
+
     async with transactions(dsn) as begin:
         await sell(begin, 0, "won")
         log_start = len(postgres.read_log())
         with pytest.raises(CheckpointMoved):
-            async with begin(0) as db:
-                await db.execute(SELL, ["lost"])
+            await lose()
         await sell(begin, 1, "won")
     assert query(dsn, SALES) == [(1, "won"), (2, "won")]
-    assert "ERROR:" not in postgres.read_log()[log_start:]
+    log = postgres.read_log()[log_start:]
+    assert (log.count("ERROR:"), log.count("WARNING:")) == (errors, 0)
 
 
 async def test_another_failed_cast_in_the_move_is_not_taken_for_a_lost_race(dsn):
@@ -142,43 +148,50 @@ async def test_a_statement_that_is_deferred_during_the_round_trip_is_sent_too(ds
     assert query(dsn, SALES) == [(1, "first"), (2, "second")]
 
 
-@pytest.mark.parametrize("round_trips", [2, 3], ids=["defer", "execute"])
+each_method = pytest.mark.parametrize(
+    "methods", ["defer defer", "defer execute", pytest.param("execute defer", marks=pytest.mark.long)]
+)
+
+
+@each_method
 @in_shops(["aio"], ["postgres"])
-async def test_each_event_is_applied_once_after_a_cut_at_each_step(shop, address, round_trips):
-    await check_cuts(shop, address, round_trips)
+async def test_each_event_is_applied_once_after_a_cut_at_each_step(shop, address, methods):
+    await check_cuts(shop, address, methods)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("round_trips", [2, 3], ids=["defer", "execute"])
+@each_method
 @in_shops(["trio", "blocking"], ["postgres"])
-async def test_a_cut_at_each_step_in_the_other_apis(shop, address, round_trips):
-    await check_cuts(shop, address, round_trips)
+async def test_a_cut_at_each_step_in_the_other_apis(shop, address, methods):
+    await check_cuts(shop, address, methods)
 
 
-async def check_cuts(shop, address, round_trips):
+async def check_cuts(shop, address, methods):
     async def handle(event, db):
         if event.number == events:
             return STOP
         calls[event.number] += 1
         if event.number in cuts and calls[event.number] == 1:
             relay.cut_after(*cuts[event.number])
-        if round_trips == 2:
-            db.defer(SELL, [f"{event.number}a"])
-            db.defer(SELL, [f"{event.number}b"])
-        else:
-            await shop.face.do(db.execute(f"{SELL}, (%s)", [f"{event.number}a", f"{event.number}b"]))
+        for method in methods.split():
+            if method == "defer":
+                db.defer(SELL, [f"{event.number} {method}"])
+            else:
+                await shop.face.do(db.execute(SELL, [f"{event.number} {method}"]))
         return None
 
     calls = Counter()
-    # The events in between begin the new session.
-    cuts = {3 * index + 2: cut for index, cut in enumerate(product(range(round_trips), Cut))}
+    round_trips = 1 + methods.count("execute")
+    # The events in between begin the new session, whose first transactions need more round trips.
+    cuts = {12 * index + 11: cut for index, cut in enumerate(product(range(round_trips), Cut))}
     events = max(cuts) + 2
     with relaying(address) as relay:
         store = PostgresCheckpoints(relay.dsn, setup=SETUP, timeout=600)
         await shop.run_to_end(events + 1, handle, store=store, on_error=Skip())
-    assert [item for _, item in shop.model.query(SALES)] == [f"{n}{part}" for n in range(events) for part in "ab"]
-    # The last two cuts lose only the answer to COMMIT.
-    assert [number for number, count in calls.items() if count > 1] == list(cuts)[:-2]
+    assert [item for _, item in shop.model.query(SALES)] == [f"{n} {m}" for n in range(events) for m in methods.split()]
+    repeated = [number for number, count in calls.items() if count > 1]
+    # The last two cuts lose only the answer to COMMIT. In a pipeline, the cut before them can lose only the Sync.
+    assert repeated == list(cuts)[:-2] or (methods.endswith("defer") and repeated == list(cuts)[:-3])
 
 
 async def test_large_statements_and_results_arrive_whole(dsn, address):
@@ -294,7 +307,7 @@ async def test_a_cut_at_each_step_of_the_login_keeps_the_fast_path(dsn, moment, 
                 async with store.hold("sales"):
                     if relay.planned_cut is not None:
                         break
-            assert await count_round_trips(store, relay) == 2, step
+            assert await count_round_trips(store, relay) == 1, step
     assert 20 < step < 199
     assert "upgrade" not in caplog.text
 
@@ -307,7 +320,7 @@ async def test_silence_during_the_login_keeps_the_fast_path(dsn, request_text, c
         with pytest.raises(DatabaseUnavailable):
             await count_round_trips(store, relay)
         # A heartbeat can add one.
-        assert min([await count_round_trips(store, relay) for _ in range(3)]) == 2
+        assert min([await count_round_trips(store, relay) for _ in range(3)]) == 1
     assert "upgrade" not in caplog.text
 
 
@@ -323,7 +336,7 @@ async def test_a_statement_that_an_operator_cancels_during_the_login_keeps_the_f
                 nursery.start_soon(cancel)
                 with pytest.raises(DatabaseUnavailable):
                     await count_round_trips(store, relay)
-        assert await count_round_trips(store, relay) == 2
+        assert await count_round_trips(store, relay) == 1
     assert "upgrade" not in caplog.text
 
 

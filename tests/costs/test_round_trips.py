@@ -35,14 +35,20 @@ async def count_round_trips(shop, handle, *, setup="", **options):
     return [after - before for before, after in pairwise(counts[-11:])]
 
 
-@pytest.mark.parametrize(("deferred", "awaited", "expected"), [(1, 0, 2), (3, 0, 2), (20, 0, 2), (0, 1, 3), (3, 1, 3)])
+ROUND_TRIPS = {"d": 1, "ddd": 1, "d" * 20: 1, "e": 2, "ddde": 2, "ee": 3, "ed": 2, "eddd": 2, "f": 3, "dfd": 3}
+"""Each letter is a call of `defer`, `execute` or `fetchall`."""
+
+
+@pytest.mark.parametrize(("calls", "expected"), ROUND_TRIPS.items())
 @in_shops(stores=["postgres"])
-async def test_an_event(shop, deferred, awaited, expected):
+async def test_an_event(shop, calls, expected):
     async def handle(event, db):
-        for _ in range(deferred):
-            db.defer(shop.note, ["deferred"])
-        for _ in range(awaited):
-            await shop.face.do(db.execute(shop.note, ["awaited"]))
+        for call in calls:
+            if call == "d":
+                db.defer(shop.note, ["deferred"])
+            else:
+                method = db.execute if call == "e" else db.fetchall
+                await shop.face.do(method(f"{shop.note} RETURNING 1", ["awaited"]))
 
     assert await count_round_trips(shop, handle) == [expected] * 10
 
@@ -62,4 +68,4 @@ async def test_other_options_and_an_earlier_rollback_add_nothing(shop, options):
     async def handle(event, db):
         db.defer("INSERT INTO notes VALUES (1 / %s)", [event.number - 10])
 
-    assert await count_round_trips(shop, handle, on_error=Skip(), **options) == [2] * 10
+    assert await count_round_trips(shop, handle, on_error=Skip(), **options) == [1] * 10
