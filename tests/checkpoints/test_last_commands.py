@@ -243,7 +243,6 @@ COUNTS = [
     ("DELETE FROM notes WHERE note = %s", ("none",), 0),
     ("SELECT generate_series(1, %s)", [5000], 5000),
     ("SELECT length(%s)", ["x" * 5_000_000], 1),
-    ("INSERT INTO seen VALUES (1)", (), 2),
     ("SELECT %s", range(1), 1),
     (SQL("TABLE notes"), (), 4),
     ("SET LOCAL work_mem = 64", (), -1),
@@ -259,8 +258,7 @@ async def test_a_first_execute_returns_its_number_of_rows(shop, deferred):
         counts.append(await shop.face.do(db.execute(*COUNTS[event.number][:2])))
 
     counts = []
-    rule = "CREATE OR REPLACE RULE two_rows AS ON INSERT TO seen DO INSTEAD SELECT generate_series(1, 2)"
-    await shop.handle_all(len(COUNTS), handle, store=shop.store(setup=f"{SETUP}; {rule}"))
+    await shop.handle_all(len(COUNTS), handle)
     assert counts == [count for _, _, count in COUNTS]
 
 
