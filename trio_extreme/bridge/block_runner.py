@@ -49,6 +49,8 @@ class BlockRunner(Job):
         self.caller: Any = None
         #: For each call that the end of the block cancels: the function that does so, and an event for its end.
         self.calls: dict[Callable[[], None], trio.Event] = {}
+        #: The functions of `post_in_order` that have not run yet. Any thread may ask whether there are some.
+        self.posted_calls: set[object] = set()
         self._is_closed = is_closed
         # The error that ended the block before it was closed.
         self._failure: Exception | None = None
@@ -98,8 +100,16 @@ class BlockRunner(Job):
 
     def post_in_order(self, function: Callable[[], object]) -> None:
         """Have Trio's thread call a function after the earlier calls have begun. This does not open the block."""
+
+        def call() -> None:
+            try:
+                function()
+            finally:
+                self.posted_calls.discard(call)
+
+        self.posted_calls.add(call)
         is_open = self.stage is Stage.ENTERED and not self._queue.locked()
-        self.thread.post(function if is_open else _QueuedFunction(self._follow_waiting_calls, function))
+        self.thread.post(call if is_open else _QueuedFunction(self._follow_waiting_calls, call))
 
     async def _follow_waiting_calls(self) -> None:
         if self._queue.locked():

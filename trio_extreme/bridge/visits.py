@@ -70,7 +70,7 @@ async def call_in_turn(calls: Iterable[tuple[Any, Any]], db: Any = None) -> Any:
             continue
         if is_blocking:
             await call.checkpoint()
-        elif db is not None and now() >= visit.turn_ends:
+        elif now() >= visit.turn_ends:
             await _end_turn(visit)
         if db is not None:
             own_db = callee.convert(db) if own_db is None else own_db._for_next_call()  # noqa: SLF001 - not for users
@@ -113,7 +113,7 @@ class _Resumed:
 
 
 async def _end_turn(visit: Visit) -> None:
-    """Let the other tasks of asyncio's loop run, which handlers that only defer their statements never do."""
+    """Let the other tasks of asyncio's loop run, which handlers that do not wait never do."""
     if visit.turn_ends:
         await visit.call.checkpoint()
     visit.turn_ends = now() + TURN

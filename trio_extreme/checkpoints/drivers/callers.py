@@ -28,6 +28,10 @@ class Caller(Protocol):
     def loop(self) -> asyncio.AbstractEventLoop | None:
         """The caller's loop, under asyncio."""
 
+    @property
+    def posted_calls(self) -> set[object]:
+        """The calls such as `stop` that have returned, but that Trio's thread has yet to carry out."""
+
     def visit(self, function: Callable[[], Awaitable[Any]], *, is_concurrent: bool = False) -> Awaitable[Any]:
         """Await a function where the caller is. If it is concurrent, blocking code runs it in a worker thread."""
         ...
