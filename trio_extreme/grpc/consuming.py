@@ -2,7 +2,7 @@
 
 Its acks are the body of its call, which proxies limit. So before that is full it takes no more events, waits until
 those it has are acked or nacked, and joins the group again. The group sends the events that it did not take once more,
-without counting a retry, and the user sees each of them once.
+with a retry count that is higher by 1, and the user sees each of them once.
 """
 
 from __future__ import annotations

@@ -116,6 +116,10 @@ class TracedPersistent(TracedSubscription[Any], PersistentSubscription):
     async def next_with_notices(self) -> Any:
         return await self._handling.around(super().next_with_notices)
 
+    def _take_ready(self) -> Sequence[Any]:
+        # Each event has to be iterated over, so that its handler runs in the event's own span.
+        return ()
+
 
 TRACED_SUBSCRIPTIONS: dict[Any, Any] = {
     CatchUpSubscription: TracedCatchUp,

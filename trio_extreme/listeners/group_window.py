@@ -1,0 +1,316 @@
+"""The window of a `GroupListener`: the number of unacked events that it holds, which limits its events per round trip.
+
+A server learns the window only when a consumer joins. So the listener works in *stays*, each of which is a subscription
+with one window. Leaving adds 1 to the retry count of the events that were waiting, and parks none.
+
+Rule 1: the window grows to a second's work if the handlers are quick and a backlog waits. Only first deliveries count.
+So an event is given back only a few times, and one that ends the process never takes a large window with it twice.
+Rule 2: the window grows only if the group's settings are known, and leave room for these retries and for the wait.
+Rule 3: a larger window shrinks after a second in which less than half of it was finished. It also ends with its
+connection, because the group may have been updated, and each lost connection costs all held events a retry.
+Rule 4: a stay that ends begins no further call, and leaves when its running calls have been acked. It leaves at the
+latest after `message_timeout`, because further timeouts would park the waiting events.
+Rule 5: if a stay that is larger or is resized loses acks, their events are acked again without another call of the handler.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from typing import Any
+
+import trio
+
+from trio_extreme.client.connection import Connection
+from trio_extreme.client.group_lookup import look_up
+from trio_extreme.errors import TrioExtremeError
+from trio_extreme.model.events import PersistentEvent
+from trio_extreme.model.groups import ConsumerStrategy, NakAction, PersistentSettings
+from trio_extreme.model.values import ALL, Credentials
+from trio_extreme.net.nursery import open_plain_nursery
+from trio_extreme.operations.persistent import ChangeGroup, Nak
+from trio_extreme.reading.persistent import PersistentSubscription
+from trio_extreme.reading.readers import TURN
+
+logger = logging.getLogger("trio_extreme.listeners")
+
+_LARGEST = 512
+
+_PERIOD = 1.0
+"""Seconds of work that a window holds, and over which the work is counted."""
+
+_MIN_GROWN = 16
+_MIN_BACKLOG = 64
+"""With a smaller window or backlog, joining again would gain too little."""
+
+_BUFFER_SHARE = 0.25
+"""The share of `buffer_bytes` that a window fills, which leaves room for larger events."""
+
+_REFUSAL_TIME = 60.0
+"""Seconds after which settings that were unknown or unsuitable are looked up again."""
+
+_DEFAULTS = PersistentSettings()
+
+
+class Window:
+    """The size of the next stay, and what else outlasts the stays of one run. `who` is the subject of its messages."""
+
+    def __init__(
+        self,
+        conn: Connection,
+        credentials: Credentials | None,
+        who: str,
+        smallest: int,
+        concurrency: int,
+        *,
+        is_fixed: bool,
+    ) -> None:
+        self.size = smallest
+        self.smallest = smallest
+        self.largest = smallest if is_fixed else max(smallest, _LARGEST)
+        #: The group's, as of the last growth.
+        self.message_timeout: float = _DEFAULTS.message_timeout
+        #: The last events of the previous stay, each with its nak, or with None for an ack.
+        self.settled: dict[object, Nak | None] = {}
+        self._conn = conn
+        self._credentials = credentials
+        self._who = who
+        self._concurrency = concurrency
+        self._obstacle: str | None = None
+
+    def reset(self) -> None:
+        self.size = self.smallest
+
+    def has_settled(self, event: PersistentEvent) -> bool:
+        """Return whether an event has come again only because its ack or nak was lost."""
+        if not self.settled:
+            return False
+        if not event.retry_count:
+            # Groups send redeliveries first. A later one could belong to a recreated group.
+            self.settled.clear()
+        return _identify(event) in self.settled
+
+    def fit_to(self, period: _Period) -> int:
+        """Return how many events the handlers can finish in a period, as far as the buffer has room for them."""
+        by_time = period.finished * self._concurrency * _PERIOD / period.busy if period.busy else self.largest
+        by_bytes = period.finished * self._conn._engine.settings.buffer_bytes * _BUFFER_SHARE / max(1, period.bytes)
+        return int(min(self.largest, by_time, by_bytes))
+
+    async def has_backlog(self, stream: str, period: _Period) -> bool:
+        """Return whether many events wait. The distance between the period's events is the unit for that."""
+        end: int | None = None
+        with suppress(TrioExtremeError):
+            if stream == ALL:
+                end = (await self._conn.head(credentials=self._credentials)).commit
+            else:
+                end = await self._conn.last_number(stream, credentials=self._credentials)
+        first, last = _offset(period.first), _offset(period.last)
+        return end is not None and end - last >= _MIN_BACKLOG * max(1, (last - first) / period.new)  # noqa: ASYNC910 - both calls wait
+
+    async def may_grow(self, stream: str, group: str) -> bool:
+        """Look up the group's settings, and log what keeps the window small."""
+        engine = self._conn._engine
+        shown = None
+        with suppress(TrioExtremeError):
+            shown = await look_up(engine, ChangeGroup(stream, group), self._credentials, engine.requests.deadline())
+        if shown is None:
+            remedy = "" if engine.settings.grpc else " (they need $admins, or the server's web port as http_port)"
+            obstacle: str | None = f"the settings of its group are unknown{remedy}"
+        elif (obstacle := _find_obstacle(shown.settings)) is None:
+            self.message_timeout = shown.settings["message_timeout"]
+        if obstacle not in (None, self._obstacle):
+            message = "%s has a backlog, but gets only %d events per round trip, because %s. For more, pass in_flight"
+            logger.info(message, self._who, self.size, obstacle)
+        self._obstacle = obstacle
+        return obstacle is None  # noqa: ASYNC910 - the look-up has waited
+
+
+def _find_obstacle(settings: Mapping[str, Any]) -> str | None:
+    """Return why a larger window could park, duplicate or reorder the events of a group, or None."""
+    if settings["named_consumer_strategy"] != ConsumerStrategy.ROUND_ROBIN:
+        return "its group is not round-robin"
+    if settings["subscriber_max_count"]:
+        return "its group has a subscriber_max_count"
+    for name in ("max_retry_count", "message_timeout"):
+        if settings[name] < (least := getattr(_DEFAULTS, name)):
+            return f"its group has a {name} below {least:g}"
+    return None
+
+
+def _identify(event: PersistentEvent) -> object:
+    # Different events can have the same id.
+    return event.ack_id_bytes, event.stream, event.checkpoint
+
+
+def _offset(event: PersistentEvent) -> int:
+    position = event.position
+    return event.checkpoint if position is None else position.commit
+
+
+class _Period:
+    """The events that a stay has finished within about a second."""
+
+    #: The first and the last of the first deliveries.
+    first: PersistentEvent
+    last: PersistentEvent
+
+    def __init__(self, now: float) -> None:
+        self.ends = now + _PERIOD
+        self.finished = 0
+        #: The number of first deliveries among them.
+        self.new = 0
+        #: The seconds that their calls have taken.
+        self.busy = 0.0
+        self.bytes = 0
+
+    def add(self, events: Sequence[PersistentEvent], seconds: float) -> None:
+        self.finished += len(events)
+        self.busy += seconds
+        for event in events:
+            self.bytes += len(event.data)
+            if not event.retry_count:
+                if not self.new:
+                    self.first = event
+                self.last = event
+                self.new += 1
+
+
+class Stay:
+    """An entered subscription with a window of `size` events. It cancels itself when that size has to change."""
+
+    def __init__(self, window: Window, events: PersistentSubscription, size: int) -> None:
+        self.events = events
+        self.size = size
+        self._window = window
+        self._buffer = events._buffer
+        self._connection = self._buffer.connection
+        self._is_enlarged = size > window.smallest
+        self._is_measured = window.largest > window.smallest
+        self._period = _Period(trio.current_time())
+        self._turn_ends = 0.0
+        self._is_quick = trio.Event()
+        self._resized = trio.Event()
+        # The server cannot be waiting for more acks than the window has events.
+        self._settled: deque[tuple[PersistentEvent, Nak | None]] = deque(maxlen=size if self._is_measured else 0)
+
+    # --- acks and naks
+
+    def has_delivered(self, event: PersistentEvent) -> bool:
+        return event.lease.subscription is self._buffer.identity
+
+    def has_given_back(self, event: PersistentEvent) -> bool:
+        """Return whether the group will deliver a waiting event again. Any thread may ask."""
+        return self.events._cancelled or event.lease is not self._buffer.connection
+
+    async def settle(self, event: PersistentEvent, nak: Nak | None = None) -> None:
+        """Nak an event, or else ack it."""
+        if nak is None or nak[0] is not NakAction.RETRY:
+            self._settled.append((event, nak))
+        await (self.events.ack(event) if nak is None else self.events.nak(event, action=nak[0], message=nak[1]))
+
+    async def settle_again(self, event: PersistentEvent) -> None:
+        """Repeat the ack or nak that an earlier stay has lost."""
+        await self.settle(event, self._window.settled[_identify(event)])
+
+    def ack_all(self, events: Sequence[PersistentEvent]) -> None:
+        """Ack without waiting. If the subscription has ended, its next iteration raises the reason."""
+        self._settled.extend((event, None) for event in events)
+        with suppress(TrioExtremeError):
+            self.events._settle(events, None)
+
+    # --- the size
+
+    def note_finished(self, events: Sequence[PersistentEvent], began: float) -> bool:
+        """Count events whose calls began at this time. Return whether other tasks are due to run.
+
+        A handler that blocks Trio's thread would otherwise hold back acks and heartbeats for many events.
+        """
+        if not self._is_measured:
+            return False
+        now = trio.current_time()
+        self._review(now)
+        period = self._period
+        period.add(events, now - began)
+        if period.new >= 2 * self.size and self._find_larger_size(period):
+            self._is_quick.set()
+        if not self._is_enlarged or now < self._turn_ends:
+            return False
+        self._turn_ends = now + TURN
+        return True
+
+    @asynccontextmanager
+    async def watched(self) -> AsyncIterator[None]:
+        """Change the size when that is due, during the block."""
+        # A cancelled listener can still wait for a call: in a thread, or one that shields itself.
+        scope = trio.CancelScope(shield=True)
+        async with open_plain_nursery() as nursery:
+            if self._is_measured:
+                nursery.start_soon(self._watch, scope)
+            try:
+                yield
+            finally:
+                scope.cancel()
+                if self._is_enlarged or self._resized.is_set():
+                    self._window.settled = {_identify(event): nak for event, nak in self._settled}
+
+    async def _watch(self, scope: trio.CancelScope) -> None:
+        with scope:
+            async with open_plain_nursery() as nursery:
+                nursery.start_soon(self._grow)
+                if self._is_enlarged:
+                    nursery.start_soon(self._shrink)
+                await self._resized.wait()
+                nursery.cancel_scope.cancel()
+            await trio.sleep(self._window.message_timeout)
+            self.events._disconnect()
+
+    async def _grow(self) -> None:
+        window, stream = self._window, self.events.stream
+        while True:
+            await self._is_quick.wait()
+            period = self._period
+            if period.new and await window.has_backlog(stream, period):
+                if not await window.may_grow(stream, self.events.group):
+                    await trio.sleep(_REFUSAL_TIME)
+                elif size := self._find_larger_size(period):
+                    self._resize(size)
+            await trio.sleep(_PERIOD)
+            self._is_quick = trio.Event()
+
+    def _find_larger_size(self, period: _Period) -> int | None:
+        size = self._window.fit_to(period)
+        return size if size >= max(2 * self.size, _MIN_GROWN) else None
+
+    async def _shrink(self) -> None:
+        window = self._window
+        while self._connection is not None and not self._connection.ended.is_set():  # noqa: ASYNC913 - see `_resize`
+            with trio.move_on_at(self._period.ends):
+                await self._connection.ended.wait()
+            self._review(trio.current_time())
+        if self.events._in_flight < self.size:
+            # The events were too large for the buffer.
+            window.largest = max(window.smallest, self.events._in_flight)
+        self._resize(window.smallest)
+
+    def _review(self, now: float) -> None:
+        """If the period has ended, shrink a window that it has not needed, and begin the next period."""
+        period = self._period
+        if now < period.ends:
+            return
+        self._period = _Period(now)
+        if not self._is_enlarged:
+            return
+        if now > period.ends + _PERIOD:
+            # A call has blocked Trio's thread, so the count is out of date.
+            self._resize(self._window.smallest)
+        elif 2 * period.finished < self.size:
+            self._resize(max(self._window.smallest, period.new))
+
+    def _resize(self, size: int) -> None:
+        # Cancelling would hide the error of a subscription that has ended.
+        if not self._resized.is_set() and self._buffer.error is None:
+            self._resized.set()
+            self._window.size = size
+            self.events.cancel()
