@@ -83,8 +83,9 @@ async def test_the_span_of_an_event_is_current_in_the_loop(face, settings, spans
     assert (current_span_id(), {span.name for span in ended}) == (0, {"streams.append", "streams.subscribe"})
 
 
+@pytest.mark.parametrize("in_flight", [None, 10])
 @in_face
-async def test_the_handler_of_a_group_is_in_the_span_of_its_event_as_on_trio(face, settings, spans):
+async def test_the_handler_of_a_group_is_in_the_span_of_its_event_as_on_trio(face, settings, spans, in_flight):
     write(settings, 0, group=True)
     seen = []
 
@@ -94,9 +95,12 @@ async def test_the_handler_of_a_group_is_in_the_span_of_its_event_as_on_trio(fac
 
     async with face.block(traced_connection(face, settings, spans)) as conn:
         await face.do(conn.append("people", new_events(2)))
-        await face.do(face.module.GroupListener(conn, "people", "group", face.function(handle)).run())
+        await face.do(
+            face.module.GroupListener(conn, "people", "group", face.function(handle), in_flight=in_flight).run()
+        )
     ended = spans.take()
     assert [ancestry(ended, each) for each in seen] == [["streams.subscribe", "streams.append"]] * 2
+    assert len(set(seen)) == 2
     assert rest_of_group(settings) == ([1], [])
 
 

@@ -12,7 +12,7 @@ async def numbers_after_five_seconds(conn, stream, group, **options):
         numbers.append(event.number)
 
     numbers = []
-    await conn.ensure_persistent(stream, group, PersistentSettings(start_from=START))
+    await conn.ensure_persistent(stream, group, PersistentSettings(start_from=START, max_retry_count=3))
     with trio.move_on_after(5):
         await GroupListener(conn, stream, group, handle, **options).run()
     return numbers
@@ -26,6 +26,7 @@ async def test_a_group_on_a_category_needs_projections(event_store_connection, a
 
 @pytest.mark.parametrize("event_store_options", [{"version": "4.1.1"}, {"version": "26.1"}])
 async def test_a_larger_in_flight_makes_up_for_a_distant_server(event_store, event_store_connection, autojump_clock):
+    """With so few retries, the listener does not enlarge its window by itself."""
     conn = event_store_connection
     await conn.append("orders", new_events(300))
     event_store.faults.delay(0.1)

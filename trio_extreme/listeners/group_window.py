@@ -9,7 +9,8 @@ Rule 2: the window grows only if the group's settings are known, and leave room 
 Rule 3: a larger window shrinks after a second in which less than half of it was finished. It also ends with its
 connection, because the group may have been updated, and each lost connection costs all held events a retry.
 Rule 4: a stay that ends begins no further call, and leaves when its running calls have been acked. It leaves at the
-latest after `message_timeout`, because further timeouts would park the waiting events.
+latest after `message_timeout`, because further timeouts would park the waiting events. The next stay then sends the
+late acks, which servers apply to the redelivery, whichever consumer has that.
 Rule 5: if a stay that is larger or is resized loses acks, their events are acked again without another call of the handler.
 """
 
@@ -30,13 +31,13 @@ from trio_extreme.model.events import PersistentEvent
 from trio_extreme.model.groups import ConsumerStrategy, NakAction, PersistentSettings
 from trio_extreme.model.values import ALL, Credentials
 from trio_extreme.net.nursery import open_plain_nursery
-from trio_extreme.operations.persistent import ChangeGroup, Nak
+from trio_extreme.operations.persistent import ChangeGroup, Nak, Settlement
 from trio_extreme.reading.persistent import PersistentSubscription
 from trio_extreme.reading.readers import TURN
 
 logger = logging.getLogger("trio_extreme.listeners")
 
-_LARGEST = 512
+_LARGEST = 1000
 
 _PERIOD = 1.0
 """Seconds of work that a window holds, and over which the work is counted."""
@@ -47,6 +48,9 @@ _MIN_BACKLOG = 64
 
 _BUFFER_SHARE = 0.25
 """The share of `buffer_bytes` that a window fills, which leaves room for larger events."""
+
+_QUICK_CALL = 0.1
+"""Seconds. During a longer call the window changes only if it must, because waiting events stay with that call."""
 
 _REFUSAL_TIME = 60.0
 """Seconds after which settings that were unknown or unsuitable are looked up again."""
@@ -79,9 +83,24 @@ class Window:
         self._who = who
         self._concurrency = concurrency
         self._obstacle: str | None = None
+        self._latest: PersistentSubscription | None = None
+        self._late: list[Settlement] = []
 
     def reset(self) -> None:
         self.size = self.smallest
+
+    def note_joined(self, events: PersistentSubscription) -> None:
+        self._latest = events
+        self._send_late()
+
+    def settle_late(self, event: PersistentEvent, nak: Nak | None) -> None:
+        """Ack or nak an event of a stay that has left, as soon as another stay is in the group."""
+        self._late.append(([event.ack_id_bytes], nak))
+        self._send_late()
+
+    def _send_late(self) -> None:
+        while self._late and self._latest is not None and self._latest._buffer.connection is not None:
+            self._latest._send(*self._late.pop())
 
     def has_settled(self, event: PersistentEvent) -> bool:
         """Return whether an event has come again only because its ack or nak was lost."""
@@ -189,11 +208,15 @@ class Stay:
         self._is_enlarged = size > window.smallest
         self._is_measured = window.largest > window.smallest
         self._period = _Period(trio.current_time())
+        # The times at which the running calls began.
+        self._running: list[float] = []
         self._turn_ends = 0.0
         self._is_quick = trio.Event()
         self._resized = trio.Event()
         # The server cannot be waiting for more acks than the window has events.
         self._settled: deque[tuple[PersistentEvent, Nak | None]] = deque(maxlen=size if self._is_measured else 0)
+        self._has_left_early = False
+        window.note_joined(events)
 
     # --- acks and naks
 
@@ -207,7 +230,7 @@ class Stay:
     async def settle(self, event: PersistentEvent, nak: Nak | None = None) -> None:
         """Nak an event, or else ack it."""
         if nak is None or nak[0] is not NakAction.RETRY:
-            self._settled.append((event, nak))
+            self._remember(event, nak)
         await (self.events.ack(event) if nak is None else self.events.nak(event, action=nak[0], message=nak[1]))
 
     async def settle_again(self, event: PersistentEvent) -> None:
@@ -216,17 +239,30 @@ class Stay:
 
     def ack_all(self, events: Sequence[PersistentEvent]) -> None:
         """Ack without waiting. If the subscription has ended, its next iteration raises the reason."""
-        self._settled.extend((event, None) for event in events)
+        for event in events:
+            self._remember(event, None)
         with suppress(TrioExtremeError):
             self.events._settle(events, None)
 
+    def _remember(self, event: PersistentEvent, nak: Nak | None) -> None:
+        self._settled.append((event, nak))
+        if self._has_left_early:
+            self._window.settle_late(event, nak)
+
     # --- the size
+
+    def note_begun(self) -> float:
+        """Return the time for `note_finished`."""
+        now = trio.current_time()
+        self._running.append(now)
+        return now
 
     def note_finished(self, events: Sequence[PersistentEvent], began: float) -> bool:
         """Count events whose calls began at this time. Return whether other tasks are due to run.
 
         A handler that blocks Trio's thread would otherwise hold back acks and heartbeats for many events.
         """
+        self._running.remove(began)
         if not self._is_measured:
             return False
         now = trio.current_time()
@@ -264,6 +300,7 @@ class Stay:
                 await self._resized.wait()
                 nursery.cancel_scope.cancel()
             await trio.sleep(self._window.message_timeout)
+            self._has_left_early = True
             self.events._disconnect()
 
     async def _grow(self) -> None:
@@ -274,7 +311,7 @@ class Stay:
             if period.new and await window.has_backlog(stream, period):
                 if not await window.may_grow(stream, self.events.group):
                     await trio.sleep(_REFUSAL_TIME)
-                elif size := self._find_larger_size(period):
+                elif (size := self._find_larger_size(period)) and not self._has_slow_call():
                     self._resize(size)
             await trio.sleep(_PERIOD)
             self._is_quick = trio.Event()
@@ -282,6 +319,9 @@ class Stay:
     def _find_larger_size(self, period: _Period) -> int | None:
         size = self._window.fit_to(period)
         return size if size >= max(2 * self.size, _MIN_GROWN) else None
+
+    def _has_slow_call(self) -> bool:
+        return bool(self._running) and trio.current_time() > self._running[0] + _QUICK_CALL
 
     async def _shrink(self) -> None:
         window = self._window
@@ -302,11 +342,16 @@ class Stay:
         self._period = _Period(now)
         if not self._is_enlarged:
             return
+        smallest = self._window.smallest
         if now > period.ends + _PERIOD:
             # A call has blocked Trio's thread, so the count is out of date.
-            self._resize(self._window.smallest)
+            self._resize(smallest)
         elif 2 * period.finished < self.size:
-            self._resize(max(self._window.smallest, period.new))
+            if self._buffer.events + len(self._buffer.taken()) > smallest:
+                # The handlers have turned slow. A second step down would cost the waiting events another retry.
+                self._resize(smallest)
+            elif not self._has_slow_call():
+                self._resize(max(smallest, period.new))
 
     def _resize(self, size: int) -> None:
         # Cancelling would hide the error of a subscription that has ended.
