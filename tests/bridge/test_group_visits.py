@@ -91,10 +91,10 @@ async def test_earlier_events_are_acked_during_a_call_and_cancelling_acks_no_lat
     write(settings, COUNT, group=True)
     async with opened(face, settings) as conn, face.block(conn.subscribe("nothing")) as silent:
         listener = listen(face, conn, handle)
-        async with running(face, listener), face.block(face.module.open_admin(settings)) as admin:
-            async with face.fail_after(PATIENCE):
-                while (await face.do(admin.group("people", "group"))).summary.in_flight != COUNT - 50:
-                    await face.sleep(0.01)
+        opening = face.block(face.module.open_admin(settings))
+        async with running(face, listener), opening as admin, face.fail_after(PATIENCE):
+            while (await face.do(admin.group("people", "group"))).summary.in_flight != COUNT - 50:
+                await face.sleep(0.01)
     assert (seen, listener.status.handled) == (list(range(51)), 50)
     assert rest_of_group(settings) == (list(range(50, COUNT)), [])
 

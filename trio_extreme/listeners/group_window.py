@@ -4,13 +4,13 @@ A server learns the window only when a consumer joins. So the listener works in 
 with one window. Leaving adds 1 to the retry count of the events that were waiting, and parks none.
 
 Rule 1: the window grows to a second's work if the handlers are quick and a backlog waits. Only first deliveries count.
-So an event is given back only a few times, and one that ends the process never takes a large window with it twice.
+So a listener gives an event back only a few times, and an event that ends the process does so in a large window once.
 Rule 2: the window grows only if the group's settings are known, and leave room for these retries and for the wait.
 Rule 3: a larger window shrinks after a second in which less than half of it was finished. It also ends with its
 connection, because the group may have been updated, and each lost connection costs all held events a retry.
 Rule 4: a stay that ends begins no further call, and leaves when its running calls have been acked. It leaves at the
-latest after `message_timeout`, because further timeouts would park the waiting events. The next stay then sends the
-late acks, which servers apply to the redelivery, whichever consumer has that.
+latest after `message_timeout`, because further timeouts would park the waiting events. The next stay then sends
+the late acks, which servers apply to the redelivery, whichever consumer has that.
 Rule 5: if a stay that is larger or is resized loses acks, their events are acked again without another call of the handler.
 """
 
