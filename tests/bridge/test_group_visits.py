@@ -158,6 +158,22 @@ async def test_a_handler_that_never_waits_lets_other_tasks_run(settings):
 
 
 @in_face
+async def test_a_graceful_stop_reports_a_call_that_it_interrupts(settings, caplog):
+    is_stuck = asyncio.Event()
+
+    async def handle(event):
+        if event.number == 50:
+            is_stuck.set()
+            await asyncio.Event().wait()
+
+    write(settings, COUNT, group=True)
+    async with aio.open_connection(settings) as conn, aio.run_listeners(listen(AIO, conn, handle), grace=0.1):
+        await is_stuck.wait()
+    assert "events that may be repeated: 1" in caplog.text
+    assert rest_of_group(settings) == (list(range(50, COUNT)), [])
+
+
+@in_face
 async def test_several_tasks_take_no_lists(face, settings):
     seen = []
 

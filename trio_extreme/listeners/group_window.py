@@ -11,7 +11,7 @@ connection, because the group may have been updated, and each lost connection co
 Rule 4: a stay that ends begins no further call, and leaves when its running calls have been acked. It leaves at the
 latest after `message_timeout`, because further timeouts would park the waiting events. The next stay then sends
 the late acks, which servers apply to the redelivery, whichever consumer has that.
-Rule 5: if a stay that is larger or is resized loses acks, their events are acked again without another call of the handler.
+Rule 5: if a larger or resized stay loses acks, the next stay acks those events without calling the handler.
 """
 
 from __future__ import annotations
@@ -254,7 +254,8 @@ class Stay:
     def note_begun(self) -> float:
         """Return the time for `note_finished`."""
         now = trio.current_time()
-        self._running.append(now)
+        if self._is_measured:
+            self._running.append(now)
         return now
 
     def note_finished(self, events: Sequence[PersistentEvent], began: float) -> bool:
@@ -262,9 +263,9 @@ class Stay:
 
         A handler that blocks Trio's thread would otherwise hold back acks and heartbeats for many events.
         """
-        self._running.remove(began)
         if not self._is_measured:
             return False
+        self._running.remove(began)
         now = trio.current_time()
         self._review(now)
         period = self._period
@@ -325,7 +326,7 @@ class Stay:
 
     async def _shrink(self) -> None:
         window = self._window
-        while self._connection is not None and not self._connection.ended.is_set():  # noqa: ASYNC913 - see `_resize`
+        while self._connection is not None and not self._connection.ended.is_set():  # noqa: ASYNC913 - the wait is a checkpoint
             with trio.move_on_at(self._period.ends):
                 await self._connection.ended.wait()
             self._review(trio.current_time())
