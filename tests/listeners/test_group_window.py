@@ -3,6 +3,7 @@
 import logging
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 
 import pytest
 import trio
@@ -258,6 +259,25 @@ async def test_a_handler_that_begins_to_block_trio_gets_each_event_once(node, co
     assert worker.begun == list(range(1500))
 
 
+async def test_other_tasks_run_between_calls_that_block_trio(node, conn, nursery, autojump_clock):
+    def block(number):
+        if 400 <= number < 420:
+            autojump_clock.jump(0.02)
+
+    async def watch():
+        while True:
+            await trio.sleep(0.001)
+            noticed.add(len(worker.begun))
+
+    noticed = set()
+    await queue(node, conn, 1500)
+    worker = Worker(block)
+    nursery.start_soon(watch)
+    async with running(listen(conn, worker)):
+        await worker.until_done(1500, within=5)
+    assert len(noticed & set(range(400, 420))) >= 5
+
+
 async def test_a_stuck_call_parks_nothing_and_is_not_repeated(node, conn):
     await queue(node, conn, 600)
     worker = Worker(lambda number: 400 * (number == 400))
@@ -375,6 +395,18 @@ async def test_the_settings_of_an_update_apply_to_a_window_that_has_grown(node, 
         await conn.update_persistent("jobs", "g", PersistentSettings(max_retry_count=0), credentials=ADMIN)
         await trio.sleep(3)
         assert await windows(node) == [2]
+
+
+async def test_the_events_of_a_recreated_group_are_handled_again(node, conn, nursery):
+    await queue(node, conn, 600)
+    worker = Worker()
+    async with running(listen(conn, worker)):
+        await trio.sleep(5)
+        nursery.start_soon(partial(conn.delete_persistent, "jobs", "g", credentials=ADMIN))
+        await trio.sleep(0.01)
+        await conn.create_persistent("jobs", "g", PersistentSettings(start_from=START), credentials=ADMIN)
+        await trio.sleep(5)
+    assert worker.begun == 2 * list(range(600))
 
 
 async def test_a_deleted_group_ends_a_listener_whose_window_has_grown(node, conn):

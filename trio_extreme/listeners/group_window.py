@@ -325,15 +325,11 @@ class Stay:
         return bool(self._running) and trio.current_time() > self._running[0] + _QUICK_CALL
 
     async def _shrink(self) -> None:
-        window = self._window
         while self._connection is not None and not self._connection.ended.is_set():  # noqa: ASYNC913 - the wait is a checkpoint
             with trio.move_on_at(self._period.ends):
                 await self._connection.ended.wait()
             self._review(trio.current_time())
-        if self.events._in_flight < self.size:
-            # The events were too large for the buffer.
-            window.largest = max(window.smallest, self.events._in_flight)
-        self._resize(window.smallest)
+        self._resize(self._window.smallest)
 
     def _review(self, now: float) -> None:
         """If the period has ended, shrink a window that it has not needed, and begin the next period."""
@@ -341,18 +337,14 @@ class Stay:
         if now < period.ends:
             return
         self._period = _Period(now)
-        if not self._is_enlarged:
+        if not self._is_enlarged or 2 * period.finished >= self.size:
             return
         smallest = self._window.smallest
-        if now > period.ends + _PERIOD:
-            # A call has blocked Trio's thread, so the count is out of date.
+        if self._buffer.events + len(self._buffer.taken()) > smallest:
+            # The handlers have turned slow. A second step down would cost the waiting events another retry.
             self._resize(smallest)
-        elif 2 * period.finished < self.size:
-            if self._buffer.events + len(self._buffer.taken()) > smallest:
-                # The handlers have turned slow. A second step down would cost the waiting events another retry.
-                self._resize(smallest)
-            elif not self._has_slow_call():
-                self._resize(max(smallest, period.new))
+        elif not self._has_slow_call():
+            self._resize(max(smallest, period.new))
 
     def _resize(self, size: int) -> None:
         # Cancelling would hide the error of a subscription that has ended.
