@@ -404,9 +404,9 @@ async def test_the_events_of_a_recreated_group_are_handled_again(node, conn, nur
         await trio.sleep(5)
         nursery.start_soon(partial(conn.delete_persistent, "jobs", "g", credentials=ADMIN))
         await trio.sleep(0.01)
-        await conn.create_persistent("jobs", "g", PersistentSettings(start_from=START), credentials=ADMIN)
+        await conn.create_persistent("jobs", "g", PersistentSettings(start_from=550), credentials=ADMIN)
         await trio.sleep(5)
-    assert worker.begun == 2 * list(range(600))
+    assert worker.begun == [*range(600), *range(550, 600)]
 
 
 async def test_a_deleted_group_ends_a_listener_whose_window_has_grown(node, conn):
