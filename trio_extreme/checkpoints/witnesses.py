@@ -37,9 +37,10 @@ class Witness(NamedTuple):
 
     def __str__(self) -> str:
         # This runs for each stored checkpoint, and `UUID` takes several times as long.
-        raw = self.id_bytes
-        id_ = f"{raw[3::-1].hex()}-{raw[5:3:-1].hex()}-{raw[7:5:-1].hex()}-{raw[8:10].hex()}-{raw[10:].hex()}"
-        return f";{self.checkpoint}/{self.origin}={id_}" if self.origin else f";{self.checkpoint}={id_}"
+        checkpoint, raw, origin = self
+        head, tail = raw[7::-1].hex(), raw[8:].hex()
+        place = f"{checkpoint}/{origin}" if origin else checkpoint
+        return f";{place}={head[8:]}-{head[4:8]}-{head[:4]}-{tail[:4]}-{tail[4:]}"
 
     def is_event(self, event: Event) -> bool:
         """Return whether this is an event, or the link through which that event was read."""
