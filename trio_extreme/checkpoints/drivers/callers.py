@@ -17,6 +17,8 @@ import trio
 if TYPE_CHECKING:
     import asyncio
 
+    from trio_extreme.checkpoints.sql.loan import Borrower
+
 
 class Caller(Protocol):
     """A call through the asyncio or blocking API."""
@@ -39,6 +41,14 @@ class Caller(Protocol):
     def call_in_turn(self, calls: Iterable[tuple[Any, Any]], db: Any) -> Awaitable[Any]:
         """Inside `visit_handlers`, call each function with its event and `db`, until one returns STOP."""
         ...
+
+    async def is_cancelled(self) -> bool:
+        """Inside a visit, return whether the caller was interrupted. A cancelled scope raises its exception instead."""
+        ...
+
+    @property
+    def borrower(self) -> Borrower:
+        """The task or thread of a visit, as the borrower of a database connection."""
 
 
 current_caller: ContextVar[Any] = ContextVar("current_call")
