@@ -156,7 +156,7 @@ async def test_on_error_applies_to_the_event_that_fails_and_repeats_no_other(fac
     assert shop.stored() == ([number for number in range(count) if number not in bad], count)
     assert (shop.listener.status.handled, shop.listener.status.errors) == (count, 2 * len(bad))
     skips = [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
-    assert [f"{number}@people" in message for number, message in zip(bad, skips, strict=True)] == [True] * len(bad)
+    assert [f"people/{number} " in message for number, message in zip(bad, skips, strict=True)] == [True] * len(bad)
 
 
 @in_face
@@ -168,7 +168,7 @@ async def test_an_error_of_the_commit_names_its_event(face, shop):
     dbs = []
     with pytest.raises(sqlite3.IntegrityError) as raised:
         await shop.run(handle)
-    assert (shop.stored(), "5@people" in raised.value.__notes__[-1]) == (first(5), True)
+    assert (shop.stored(), "people/5 " in raised.value.__notes__[-1]) == (first(5), True)
 
 
 @in_face
@@ -226,7 +226,7 @@ async def test_a_locked_database_holds_up_neither_the_loop_nor_the_connection(fa
     calls = []
     with shop.other() as other:
         async with shop.listening(handle) as listener, running(face, listener):
-            await face.do(listener.reached(4))
+            await until(face, lambda: listener.status.place == 4)
             await until(face, lambda: 5 in calls)
             await face.sleep(0.05)
             assert (calls, shop.stored()) == (list(range(6)), first(5))
@@ -347,7 +347,7 @@ async def test_an_upcaster_runs_in_the_connections_thread_after_the_earlier_even
     with blocking.open_connection(shop.settings) as conn:
         conn.append("people", [NewEvent.json(name, {"item": 1}) for name in ("Sold", "Old", "Sold", "Sold")])
     found, threads, types = [], set(), EventTypes()
-    types.add(Sold, formerly={"Old": upcast})
+    types.add(Sold, older={"Old": upcast})
     handlers = face.module.Handlers(types, strict=False)
     handlers.on(Sold)(face.function(handle))
     async with shop.listening(handlers) as listener, running(face, listener):
