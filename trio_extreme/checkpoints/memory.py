@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AbstractAsyncContextManager, contextmanager
 
 import trio
 
@@ -18,6 +18,8 @@ class MemoryCheckpoints(Checkpoints):
 
     def __init__(self) -> None:
         self._texts: dict[str, str] = {}
+        # The functions of `_following`, by name.
+        self._newer: dict[str, Callable[[], str | None]] = {}
 
     def __repr__(self) -> str:
         return f"<MemoryCheckpoints of {len(self._texts)} names>"
@@ -25,17 +27,32 @@ class MemoryCheckpoints(Checkpoints):
     async def load(self, name: str) -> str | None:
         """Return the checkpoint text last stored under `name`, or None."""
         await trio.lowlevel.checkpoint()
-        return self._texts.get(name)
+        return self._newest(name)
 
     async def _load_all(self, name: str) -> dict[str, str]:  # noqa: ARG002 - it has all
         await trio.lowlevel.checkpoint()
-        return dict(self._texts)
+        return {each: text for each in [*self._newer, *self._texts] if (text := self._newest(each)) is not None}
 
     async def store(self, name: str, checkpoint: str) -> None:
         """Store `checkpoint` under `name`, in memory."""
         # Listeners store after each event and let other tasks run by themselves.
         await trio.lowlevel.checkpoint_if_cancelled()
         self._texts[name] = checkpoint
+
+    @contextmanager
+    def _following(self, name: str, newer: Callable[[], str | None]) -> Iterator[None]:
+        """During the block, count what a function returns as stored, unless that is None. Store it at the end."""
+        self._newer[name] = newer
+        try:
+            yield
+        finally:
+            if (text := newer()) is not None:
+                self._texts[name] = text
+            del self._newer[name]
+
+    def _newest(self, name: str) -> str | None:
+        newer = self._newer.get(name)
+        return (newer() if newer else None) or self._texts.get(name)
 
     def stand_by(self, name: str) -> AbstractAsyncContextManager[Callable[[], Awaitable[bool]]]:
         """Return a context manager with which a standby waits for other listeners that use this store object."""

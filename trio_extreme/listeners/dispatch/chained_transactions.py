@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from itertools import takewhile
 from typing import Protocol, cast
 
 import trio
@@ -22,9 +21,10 @@ from trio_extreme.checkpoints.drivers.callers import Caller
 from trio_extreme.checkpoints.sql.loan import Borrower
 from trio_extreme.checkpoints.sql.session import SqlTransaction, session_in
 from trio_extreme.checkpoints.witnesses import Witness
-from trio_extreme.listeners.delivery import CheckpointedHandler, Delivery
+from trio_extreme.listeners.delivery import CheckpointedHandler
 from trio_extreme.listeners.dispatch.options import ListenerOptions, PlainOptions
-from trio_extreme.listeners.handlers import STOP, Handlers, handler_of
+from trio_extreme.listeners.failures.retry_skip_park import Attempt
+from trio_extreme.listeners.handlers import STOP, handler_of
 from trio_extreme.listeners.transactions import Chain, TransactionalProgress
 from trio_extreme.model.events import Event
 from trio_extreme.net.nursery import open_plain_nursery
@@ -32,9 +32,6 @@ from trio_extreme.net.nursery import open_plain_nursery
 _Handle = Callable[..., Awaitable[object]]
 
 _COUNT_INTERVAL = 0.02
-
-_MAX_LENGTH = 256
-"""Events in one chain. A chain can end at its first event, so it must be cheap to prepare."""
 
 
 class _Session(Protocol):
@@ -49,71 +46,17 @@ def can_chain(options: ListenerOptions) -> bool:
     return isinstance(options, PlainOptions) and getattr(options.checkpoints, "_can_chain", False) is True
 
 
-class ChainedDelivery(Delivery):
-    """Gives events to `handle` one by one, in chains. `handlers` is the listener's handler without its wrappers."""
-
-    _progress: TransactionalProgress
-
-    def __init__(self, handler: CheckpointedHandler, caller: Caller, handle: _Handle, handlers: object) -> None:
-        super().__init__(handler)
-        self._caller = caller
-        self._call = handler_of(self._progress.name, handle)
-        self._handlers = handlers if isinstance(handlers, Handlers) else None
-        self._chain: _Chain | None = None
-
-    async def deliver(self, events: Sequence[Event]) -> None:
-        index = 0
-        while index < len(events):
-            await self._let_others_run()
-            if self._stop_signal.is_set:
-                return
-            attempt = None
-            if len(following := self._take(events[index : index + _MAX_LENGTH])) > 1:
-                self._chain = chain = _Chain(self.handler, self._progress, self._caller, self._call, following)
-                try:
-                    await chain.run()
-                finally:
-                    self._chain = None
-                index += chain.committed
-                attempt = chain.repeat_outcome
-            event = events[index]
-            if not await self.handler.handle(event, attempt):
-                return
-            self._progress.advance(event.checkpoint, 1, event.id_bytes)
-            await self._progress.store()
-            index += 1
-
-    def count_unfinished(self) -> int:
-        return super().count_unfinished() + (self._chain is not None)
-
-    def count_handled(self) -> None:
-        if self._chain is not None:
-            self._chain.count()
-
-    def _take(self, events: Sequence[Event]) -> Sequence[Event]:
-        """Return the events before the first that needs an upcaster or an overridden `decode`, and so Trio's thread."""
-        if (handlers := self._handlers) is None:
-            return events
-        return list(takewhile(lambda event: not handlers._has_own_decoding(event), events))
-
-
-class _Chain(Chain):
+class ChainedVisit(Chain):
     """One chain. It ends with an event that it has not committed itself."""
 
-    def __init__(
-        self,
-        handler: CheckpointedHandler,
-        progress: TransactionalProgress,
-        caller: Caller,
-        call: _Handle,
-        events: Sequence[Event],
-    ) -> None:
+    _caller: Caller
+
+    def __init__(self, handler: CheckpointedHandler, handle: _Handle, events: Sequence[Event]) -> None:
         #: The number of events that the chain has committed.
-        self.committed = 0
+        self.handled = 0
         self._stop_signal = handler.stop_signal
-        self._progress = progress
-        self._caller = caller
-        self._call = call
+        self._progress = cast("TransactionalProgress", handler.progress)
+        self._call = handler_of(handler.progress.name, handle)
         self._events = events
         self._counted = 0
         self._outcome: object = None
@@ -121,8 +64,9 @@ class _Chain(Chain):
         # True from the return of one handler until the call of the next, unless the chain ends.
         self._is_between_events = False
 
-    async def run(self) -> None:
-        """Handle events until the transaction of the last one has ended. `repeat_outcome` tells how."""
+    async def run(self, caller: Caller) -> None:
+        """Handle events until the transaction of the last one has ended. `attempt` tells how."""
+        self._caller = caller
         with self._progress.waits.probing(self._describe):
             try:
                 self._outcome = await self._progress.handle(self, self._events[0])
@@ -134,14 +78,18 @@ class _Chain(Chain):
             finally:
                 self.count()
 
-    async def repeat_outcome(self) -> object:
+    @property
+    def attempt(self) -> Attempt:
+        return self._repeat_outcome
+
+    async def _repeat_outcome(self) -> object:
         if self._error is not None:
             raise self._error
         return self._outcome
 
     def count(self) -> None:
         """Advance the checkpoint past the events that were committed since the last call."""
-        if (committed := self.committed) > self._counted:
+        if (committed := self.handled) > self._counted:
             witness = self._witness_of(self._events[committed - 1])
             self._progress.note_stored(witness.checkpoint, witness)
             self._progress.advance(witness.checkpoint, committed - self._counted)
@@ -177,7 +125,7 @@ class _Chain(Chain):
         return await self._call(event, db)
 
     def _note_commit(self) -> None:
-        self.committed += 1
+        self.handled += 1
 
     def _witness_of(self, event: Event) -> Witness:
         return Witness(event.checkpoint, event.id_bytes, self._progress.origin)
@@ -192,4 +140,4 @@ class _Chain(Chain):
             self.count()
 
     def _describe(self) -> str:
-        return self._progress.handling.format(self._events[self.committed])
+        return self._progress.handling.format(self._events[self.handled])
