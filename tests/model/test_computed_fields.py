@@ -170,3 +170,40 @@ def test_a_field_that_cannot_be_stored_raises_only_when_it_is_written():
 def test_a_field_whose_place_in_the_json_is_unknown_raises(body):
     with pytest.raises(InvalidArgument, match="inside a set, or behind a serializer"):
         NewEvent.of(body)
+
+
+@dataclass
+class Paid:
+    note: dict[str, int] | str
+    fee: Annotated[int, Field(default=-1)] = field(init=False, default=7)
+    tax: int = field(init=False, default=8)
+
+
+@dataclass
+class Nested:
+    inner: "Nested" = None
+    fee: int = field(init=False, default=7)
+
+
+@pytest.mark.parametrize(
+    ("data", "expected"),
+    [
+        (b'{"note": "", "fee": 1, "tax": 2}', (1, 2)),
+        (b'{"note": "", "t\\u0061x": 2}', (7, 2)),
+        (b'{"note": {"fee": 1}}', (7, 8)),
+        (b'{"note": "tax"}', (7, 8)),
+    ],
+)
+def test_only_a_key_of_the_body_itself_counts_in_any_spelling(data, expected):
+    paid = recorded("Paid", data).parse(Paid)
+    assert (paid.fee, paid.tax) == expected
+
+
+def test_a_class_that_contains_itself_gets_each_stored_value():
+    nested = recorded("Nested", {"inner": {"fee": 1}, "fee": 2}).parse(Nested)
+    assert (nested.inner.fee, nested.fee) == (1, 2)
+
+
+def test_the_json_of_a_flat_class_is_parsed_by_pydantic_alone(monkeypatch):
+    monkeypatch.setattr("trio_extreme.model.typed.computed_fields.parse", None)
+    assert recorded("Line", {"amount": 1, "total_fee": "0.5"}).parse(Line).total_fee == Decimal("0.5")
