@@ -126,6 +126,19 @@ def test_a_hook_runs_once_and_only_after_the_real_commit(driver, start, shop, ba
 
 
 @each_driver(LENDING)
+def test_without_batch_a_hook_runs_before_the_next_event(driver, start, shop):
+    async def handle(event, db):
+        steps.append(f"handle {event.number}")
+        await inserting(driver)(event, db)
+        after_commit(driver, db, partial(steps.append, f"hook {event.number}"))
+
+    steps = []
+    shop.append(2)
+    start(handle).until_at(1)
+    assert steps == ["handle 0", "hook 0", "handle 1", "hook 1"]
+
+
+@each_driver(LENDING)
 @pytest.mark.parametrize("partitions", [None, 1])
 def test_a_hook_that_raises_ends_the_listener_after_the_other_events_hooks(driver, start, shop, partitions, caplog):
     def send(number):
