@@ -18,7 +18,7 @@ import trio
 from tests.bridge.using import AIO, PATIENCE, alarm_after, handled_by, opened, until, wait_until
 from tests.checkpoints.own_stores import in_shops, shop
 from tests.support.systems import needs_signals
-from trio_extreme import STOP, CheckpointError, Skip, aio
+from trio_extreme import STOP, CheckpointError, Retry, Skip, aio, blocking
 from trio_extreme.bridge.calls import Call
 from trio_extreme.checkpoints.sql.loan import Loan, LoanEnded
 from trio_extreme.checkpoints.sql.statement_thread import StatementThread
@@ -300,6 +300,37 @@ def test_ctrl_c_at_each_step_ends_the_listener_and_commits_nothing(shop, steps, 
             break
     assert (ctrl_c.has_come, take_notes(shop)) == (False, (1, ["first", "second"]))
     assert step > 50
+
+
+@drops_coroutines
+@pytest.mark.parametrize("kind", [KeyboardInterrupt, Alarm])
+@pytest.mark.parametrize("shop", [("blocking", "sqlite")], ids=["blocking"], indirect=True)
+def test_a_signal_at_each_step_between_two_events_applies_no_event_twice(shop, steps, kind):
+    def handle(event, db):
+        if event.number == 1:
+            interruption.__exit__()
+        elif event.number == 2:
+            return STOP
+        db.defer(shop.note, [str(event.number)])
+        if event.number == 0 and not interruption.has_come:
+            interruption.__enter__()
+        return None
+
+    shop.append(3)
+    with blocking.open_connection(shop.settings) as conn:
+        for step in steps:
+            interruption = Signal(step, raising(kind))
+            listener = blocking.Listener(conn, "people", handle, checkpoints=shop.store(), on_error=Retry(backoff=0))
+            try:
+                with suppress(kind):
+                    listener.run()
+            finally:
+                interruption.__exit__()
+            count, notes = take_notes(shop)
+            assert (notes, listener.status.handled) == (["0", "1"][:count], count), step
+            if not interruption.has_come:
+                break
+    assert (count, step > 50) == (2, True)
 
 
 @drops_coroutines

@@ -105,6 +105,7 @@ class _Resumed:
 
     def __init__(self, coroutine: Coroutine[Any, Any, Any], request: object) -> None:
         self.throw = coroutine.throw
+        self.close = coroutine.close
         self._send = coroutine.send
         self._requests = [request]
 

@@ -28,6 +28,10 @@ def run_in(context: Context, function: Callable[[*Ts], Coroutine[Any, Any, T]], 
         try:
             step = coroutine.send
             message = yield request
+        except GeneratorExit:
+            # The garbage collector may have closed the coroutine already, and `throw` would then raise another error.
+            context.run(coroutine.close)
+            raise
         except BaseException as error:  # noqa: ASYNC103, BLE001 - the coroutine raises it
             step = coroutine.throw
             message = error

@@ -69,7 +69,7 @@ class ChainedVisit(Chain):
         self._caller = caller
         with self._progress.waits.probing(self._describe):
             try:
-                self._outcome = await self._progress.handle(self, self._events[0])
+                await self._progress.handle(self, self._events[0])
             except Exception as error:
                 if self._is_between_events:
                     # No event is at fault. A signal handler may have raised it.
@@ -101,11 +101,14 @@ class ChainedVisit(Chain):
         async with open_plain_nursery() as nursery:
             nursery.start_soon(self._count_meanwhile)
             try:
-                return await self._caller.visit_handlers(partial(self._handle_each, session))
+                self._outcome = await self._caller.visit_handlers(partial(self._handle_each, session))
+            except Exception as error:  # noqa: BLE001 - it is raised unchanged, outside the nursery
+                self._error = error
             finally:
                 self.last[1].end()
                 self.count()
                 nursery.cancel_scope.cancel()
+        return await self._repeat_outcome()
 
     async def _handle_each(self, session: _Session) -> object:
         borrower = self._caller.borrower
@@ -136,8 +139,11 @@ class ChainedVisit(Chain):
 
     async def _count_meanwhile(self) -> None:
         while True:
-            await trio.sleep(_COUNT_INTERVAL)
-            self.count()
+            try:
+                await trio.sleep(_COUNT_INTERVAL)
+            finally:
+                # After a cancellation too, because the running call may be one that cannot be interrupted.
+                self.count()
 
     def _describe(self) -> str:
         return self._progress.handling.format(self._events[self.handled])

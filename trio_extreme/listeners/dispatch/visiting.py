@@ -17,7 +17,7 @@ from trio_extreme.listeners.failures.retry_skip_park import Attempt
 from trio_extreme.listeners.handlers import Handlers
 from trio_extreme.model.events import Event
 
-_MAX_EVENTS = 256
+_MAX_EVENTS = 128
 """Events in one visit. A visit can end at its first event, so it must be cheap to prepare."""
 
 
@@ -73,6 +73,7 @@ class VisitingDelivery(Delivery):
         while index < len(events):
             await self._let_others_run()
             attempt = None
+            event = events[index]
             if not self._stop_signal.is_set and len(taken := self._take(events[index : index + _MAX_EVENTS])) > 1:
                 self._visit = visit = self._make_visit(taken)
                 try:
@@ -82,8 +83,7 @@ class VisitingDelivery(Delivery):
                 index += visit.handled
                 if visit.handled == len(taken):
                     continue
-                attempt = visit.attempt
-            event = events[index]
+                event, attempt = taken[visit.handled], visit.attempt
             if (attempt is None and self._stop_signal.is_set) or not await self.handler.handle(event, attempt):
                 return
             if self._progress.advance(event.checkpoint, 1, event):
@@ -100,5 +100,5 @@ class VisitingDelivery(Delivery):
     def _take(self, events: Sequence[Event]) -> Sequence[Event]:
         """Return the events before the first that needs an upcaster or an overridden `decode`, and so Trio's thread."""
         if (handlers := self._handlers) is None:
-            return events
+            return list(events)
         return list(takewhile(lambda event: not handlers._has_own_decoding(event), events))
