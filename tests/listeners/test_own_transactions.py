@@ -1,4 +1,4 @@
-"""Without `batch`, each event has its own transaction. `tests/bridge/test_chained_transactions.py` has the other APIs."""
+"""Without `batch`, each event has its own transaction. `tests/bridge/` tests that for the other APIs."""
 
 import sqlite3
 from contextlib import closing
