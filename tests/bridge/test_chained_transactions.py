@@ -141,7 +141,6 @@ async def test_on_error_applies_to_the_event_that_fails_and_repeats_no_other(fac
         if event.number == COUNT - 1 and way == "run":
             return STOP
         calls.append(event.number)
-        dbs.append(db)
         await face.do(db.execute(INSERT, [event.number]))
         if event.number in bad:
             if fault == "handler":
@@ -150,7 +149,7 @@ async def test_on_error_applies_to_the_event_that_fails_and_repeats_no_other(fac
             db.defer(sql) if fault != "execute" else await face.do(db.execute(sql))
         return None
 
-    calls, dbs, bad, count = [], [], [0, 7, 8, 20], COUNT - (way == "run")
+    calls, bad, count = [], [0, 7, 8, 20], COUNT - (way == "run")
     await getattr(shop, way)(handle, on_error=Retry(1, 0, then=Skip()))
     assert calls == sorted([*range(count), *bad])
     assert shop.stored() == ([number for number in range(count) if number not in bad], count)
@@ -160,15 +159,17 @@ async def test_on_error_applies_to_the_event_that_fails_and_repeats_no_other(fac
 
 
 @in_face
-async def test_an_error_of_the_commit_names_its_event(face, shop):
+async def test_a_commit_that_fails_is_tried_once_and_names_its_event(face, shop):
     async def handle(event, db):
-        dbs.append(db)
+        if event.number == 5:
+            await face.do(db.run(lambda connection: connection.set_trace_callback(statements.append)))
         db.defer("INSERT INTO seen VALUES (?, ?)", [event.number, -1 if event.number == 5 else None])
 
-    dbs = []
+    statements = []
     with pytest.raises(sqlite3.IntegrityError) as raised:
         await shop.run(handle)
     assert (shop.stored(), "people/5 " in raised.value.__notes__[-1]) == (first(5), True)
+    assert sum(sql.startswith("COMMIT") for sql in statements) == 1
 
 
 @in_face
