@@ -162,6 +162,8 @@ class Exchange:
                     raise
                 attempts += 1
             else:
+                # `cancel` drops an answer that has just arrived, and an empty one must not be taken for it.
+                await trio.lowlevel.checkpoint_if_cancelled()
                 self.session.count(received=1)
                 return method.response.FromString(answer)
             finally:
