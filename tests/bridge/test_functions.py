@@ -8,6 +8,7 @@ from types import SimpleNamespace
 
 import anyio
 import pytest
+import trio
 
 from tests.aggregates.accounts import TYPES, Account, Deposited, Overdrawn, deposit, evolve, withdraw
 from tests.bridge.using import (
@@ -154,12 +155,21 @@ async def test_a_fanout_and_a_group_call_at_the_caller(face, server, settings, p
         group.stop()
 
     def miss_an_event():
+        may_connect.clear()
         server.call(Node.cut_connections)
         with blocking.open_connection(settings) as other:
             other.append("news", new_events(2))
             other.update_metadata("news", max_count=1)
+        may_connect.set()
 
-    async with opened(face, settings) as conn:
+    async def connect(host, port):
+        while not may_connect.is_set():  # noqa: ASYNC110 - another thread sets it
+            await trio.sleep(0.01)
+        return await trio.open_tcp_stream(host, port)
+
+    may_connect = threading.Event()
+    may_connect.set()
+    async with face.block(face.module.open_connection(settings, connect=connect)) as conn:
         tenant.set("acme")
         group = face.module.GroupListener(conn, "people", "group", face.function(handle))
         await face.do(group.run())
