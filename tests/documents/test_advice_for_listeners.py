@@ -4,8 +4,9 @@ Each test begins with existing rows, provokes the message, and does what it says
 events, and the table is compared with the events that were written.
 """
 
+import re
 from contextlib import asynccontextmanager
-from dataclasses import replace
+from dataclasses import make_dataclass, replace
 
 import pytest
 import trio
@@ -20,11 +21,15 @@ from trio_extreme import (
     START,
     CheckpointError,
     ConsumerStrategy,
+    EventTypes,
     Filter,
     GroupListener,
+    Handlers,
     InvalidArgument,
     MemoryCheckpoints,
     PersistentSettings,
+    Position,
+    ReadModelVersion,
     open_admin,
     open_connection,
     run_listeners,
@@ -135,6 +140,66 @@ async def test_another_filter(service, caplog):
     await service.check()
 
 
+async def test_a_mailer_with_another_filter_sends_only_the_missed_mail(service, caplog):
+    async def send(event, db):
+        sent.append((event.stream, event.number))
+
+    async def send_missed(event, db):
+        if event.stream != "account-a" and event.checkpoint <= last_missed:
+            await send(event, db)
+
+    sent = []
+    await service.work(send, filter=Filter.by_stream("account-a"))
+    async with service.deployed(send) as listener:
+        assert "a mailer would send all its mail again" in caplog.text
+        last_missed = Position.parse(re.search(r"events up to (\S+)", caplog.text)[1])
+        await listener.patch(send_missed, atomic=True)
+    await service.work(send)
+    assert sorted(sent) == [(stream, number) for stream, numbers in service.written.items() for number in numbers]
+
+
+@pytest.mark.postgres
+@pytest.mark.parametrize("lacks", ["handler", "filter"])
+async def test_a_new_version_has_the_events_that_an_old_replica_has_skipped(mock_clock, postgres_service, lacks):
+    service = postgres_service
+    paid = make_dataclass("Paid", [("card", str)])
+    old, new = Handlers(EventTypes(paid)), Handlers(EventTypes(paid))
+    new.on(paid)(service.book)
+    options = {"filter": Filter.by_type("Opened")} if lacks == "filter" else {}
+    await service.work(old, checkpoints=service.store(schema="v1"), **options)
+    await service.work(new, checkpoints=service.store(schema="v1"))
+    assert service.query("SELECT min(number) FROM v1.booked") == [(2,)]
+    version = ReadModelVersion("balances", "2")
+    await service.work(new, checkpoints=service.store(version=version))
+    service.query(f"CREATE VIEW booked AS TABLE {version.schema}.booked")
+    assert service.booked() == service.written
+
+
+# --- a second service
+
+
+async def test_a_second_service_starts_after_one_change(service):
+    async def send(event, db):
+        sent.append(event.number)
+
+    def second_service(model=None, mailer=None):
+        return run_listeners(service.listener(start=model), service.listener(send, name="mail", start=mailer))
+
+    async def nothing(event, db):
+        pass
+
+    sent = []
+    await service.work(nothing, name="bikes")
+    advice = r"'bikes', which this program does not use.*start=START to each new listener.*start=END"
+    with pytest.raises(CheckpointError, match=advice):
+        async with second_service() as listeners:
+            await listeners.settle()
+    async with second_service(START, END) as listeners:
+        await service.write("a", rounds=1)
+        await listeners.settle()
+    assert (service.booked(), sent) == (service.written, [2])
+
+
 # --- a checkpoint that cannot be used
 
 
@@ -150,7 +215,7 @@ async def test_an_unreadable_checkpoint(service, text):
 async def test_a_checkpoint_past_the_end(service):
     await leave_dead_letters(service)
     async with after_a_reset(service):
-        await refused(service.listener(), "empty the read model and remove its checkpoint")
+        await refused(service.listener(), "empty the read model and run `trio-extreme listeners .* remove NAME`")
         await empty_and_remove(service)
         await service.check()
 
@@ -172,6 +237,22 @@ async def test_a_missing_row_of_a_partition(mock_clock, postgres_service, remedy
     else:
         await service.listener(partitions=2).rebuild(service.clear)
     await service.check(partitions=2)
+
+
+@pytest.mark.postgres
+@pytest.mark.parametrize("start", [None, END])
+async def test_a_mailer_that_starts_in_an_empty_database(mock_clock, postgres_service, caplog, start):
+    async def send(event, db):
+        sent.append(event.id)
+
+    service, sent = postgres_service, []
+    await service.work(send, start=start, on_error=None)
+    async with service.deployed(send, start=start, on_error=None):
+        service.query("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
+        await trio.sleep(3)
+        assert "in an empty database it creates the table and starts over" in caplog.text
+    await service.work(send, start=start, on_error=None)
+    assert (len(set(sent)), len(sent)) == (12, 12 if start is END else 18)
 
 
 @pytest.mark.postgres

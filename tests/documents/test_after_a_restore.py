@@ -10,6 +10,7 @@ from tests.checkpoints.models import PostgresModel, SqliteModel, blocks_of
 from tests.support.postgres import dsn, postgres
 from trio_extreme import (
     ALL,
+    END,
     CheckpointError,
     FileCheckpoints,
     Filter,
@@ -109,4 +110,31 @@ async def test_a_mailer_with_partitions_continues_at_the_first_new_event(tmp_pat
     async with shop.serving("new 1", "new 2", "new 3") as conn:
         await mailer(conn, start=1).rebuild(nothing)
         await work(mailer(conn))
+    assert shop.sent == ["old", "lost 1", "lost 2", "new 1", "new 2", "new 3"]
+
+
+@pytest.mark.postgres
+@pytest.mark.parametrize("stream", ["$ce-order", ALL])
+@pytest.mark.parametrize(("remedy", "partitions"), [("rebuild", None), ("rebuild", 2), ("recipe", None)])
+async def test_a_mailer_in_postgres_follows_the_error(tmp_path, dsn, stream, remedy, partitions):
+    async def nothing(db):
+        pass
+
+    def mailer(conn, start=None):
+        options = {"filter": SOURCES[stream], "partitions": partitions, "standby": True, "start": start}
+        return Listener(conn, stream, shop.send, checkpoints=PostgresModel(dsn).store(), name="mailer", **options)
+
+    shop = Shop(tmp_path, "26.1")
+    await shop.lose_orders(["old"], mailer)
+    async with shop.serving("new 1", "new 2", "new 3") as conn:
+        with pytest.raises(CheckpointError, match=r"start= at the first event since the restore, and call rebuild"):
+            await mailer(conn).run()
+        if remedy == "recipe":
+            exec(*blocks_of("after-a-restore", "python"), names := {})  # noqa: S102 - our own guide
+            await names["continue_at_backup"](conn, PostgresModel(dsn).store(), "mailer", stream, shop.restored_at)
+        else:
+            reader = conn.read_all(filter=SOURCES[ALL]) if stream == ALL else conn.read_stream(stream)
+            new = [event async for event in reader if event.created > shop.restored_at]
+            await mailer(conn, new[0].position if stream == ALL else new[0].checkpoint).rebuild(nothing)
+        await work(mailer(conn, END))
     assert shop.sent == ["old", "lost 1", "lost 2", "new 1", "new 2", "new 3"]

@@ -101,7 +101,7 @@ async def test_a_listener_with_a_plain_string_is_told_how_to_keep_the_checkpoint
 async def test_a_renamed_listener_is_told_about_the_old_checkpoint(conn):
     store = MemoryCheckpoints()
     await put(store, "before", "1@Names.MEMBER")
-    with pytest.raises(CheckpointError, match="unused checkpoint 'before'"):
+    with pytest.raises(CheckpointError, match="checkpoint 'before', which this program does not use"):
         await handled(conn, LOANS, store)
 
 

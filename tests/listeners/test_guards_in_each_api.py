@@ -130,7 +130,7 @@ def test_another_stream_without_a_name(play):
         await service.append(new_events(1), "pets")
         rows = await service.serve("pets", name=None)
         pets = Filter.by_stream("pets")
-        with pytest.raises(CheckpointError, match="unused checkpoint 'pets'"):
+        with pytest.raises(CheckpointError, match="checkpoint 'pets', which this program does not use"):
             await service.run(ALL, name=None, filter=pets)
         assert service.model.rows() == rows
 

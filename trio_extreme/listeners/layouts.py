@@ -21,6 +21,7 @@ from uuid import UUID
 
 from trio_extreme.checkpoints.texts import from_text
 from trio_extreme.errors import CheckpointError, InvalidArgument
+from trio_extreme.model.advice import REPEATS_SIDE_EFFECTS
 from trio_extreme.model.events import LINK_TYPE, Event
 
 MAX_PARTITIONS = 256
@@ -107,7 +108,7 @@ def parse_rows(rows: Mapping[int, str], stream: str, where: str) -> Stored | Non
         return Stored(layout, texts, tuple(from_text(text, stream, where) for text in texts))
     raise CheckpointError(
         f"{where}: {problem}. Continuing could apply events twice: restore all its rows together with the read model, "
-        "or call rebuild() on a listener with partitions="
+        f"or call rebuild() on a listener with partitions=. {REPEATS_SIDE_EFFECTS}"
     )
 
 

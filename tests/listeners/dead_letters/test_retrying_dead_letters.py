@@ -355,7 +355,7 @@ async def test_retry_says_that_an_entry_which_is_wrongly_gone_needs_a_rebuild(ba
     await listener.retry_dead_letters()
     (message,) = logged(caplog, logging.ERROR)
     assert "dead letter account-b/0, although the server has the event" in message
-    assert message.endswith("the read model needs a rebuild")
+    assert "the read model needs a rebuild" in message
     await run_for(bank.listener(stream="links"), 1)
     assert turns(bank) == ["c0"]
 

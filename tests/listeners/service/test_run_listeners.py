@@ -262,7 +262,7 @@ async def test_a_listener_with_the_previous_name_in_another_store_does_not_hide_
     await store.store("invoices", "0@people")
     await conn.append("people", new_events(1))
     listeners = listen(conn, seen, name="billing", checkpoints=store), listen(conn, seen, name="invoices")
-    with pytest.raises(CheckpointError, match="the unused checkpoint 'invoices'"):
+    with pytest.raises(CheckpointError, match="the checkpoint 'invoices', which this program does not use"):
         async with run_listeners(*listeners):
             pytest.fail("it has started")
 

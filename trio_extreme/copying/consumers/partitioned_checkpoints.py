@@ -17,6 +17,7 @@ from trio_extreme.checkpoints.row_names import row_name
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
 from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.layouts import FORMAT_PREFIX, SINGLE, split_layout
+from trio_extreme.model.advice import REPEATS_SIDE_EFFECTS
 
 _START = f'["{FORMAT_PREFIX}'
 """The beginning of a JSON list of the rows of partitions."""
@@ -32,7 +33,7 @@ async def load_whole(store: Checkpoints, name: str) -> str | None:
         text = await store.load(row_name(name, number))
         if text is None or split_layout(text)[0] != layout:
             msg = f"checkpoint {name!r} of {store}: the row of partition {number} is missing; rebuild the listener"
-            raise CheckpointError(msg)
+            raise CheckpointError(f"{msg}. {REPEATS_SIDE_EFFECTS}")
         rows.append(text)
     return json.dumps(rows)
 

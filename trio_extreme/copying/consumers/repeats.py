@@ -30,12 +30,14 @@ from trio_extreme.copying.state.stream_lists import (
 )
 from trio_extreme.copying.verification.links import has_wrong_link
 from trio_extreme.errors import InvalidArgument
+from trio_extreme.model.advice import REPEATS_SIDE_EFFECTS
 from trio_extreme.model.events import LINK_TYPE, Event, NewEvent
 from trio_extreme.model.values import ALL
 
 _AGAIN = (
     "can get the events of {} a second time, because the target's projection emits them again with new ids; "
-    "make it ignore them, or recognise them by $causedBy in their metadata, or rebuild its read model"
+    "make it ignore them, or recognise them by $causedBy in their metadata, or rebuild its read model. "
+    f"{REPEATS_SIDE_EFFECTS}"
 )
 _ELSEWHERE = "which can lead to other events on the target, where a projection writes them again"
 

@@ -8,6 +8,7 @@ from trio_extreme.copying.links import follow_link
 from trio_extreme.copying.reading.servers import Source
 from trio_extreme.copying.state.pair import Pair
 from trio_extreme.errors import CheckpointError
+from trio_extreme.model.advice import REPEATS_SIDE_EFFECTS
 from trio_extreme.model.events import Event
 from trio_extreme.model.values import Position
 
@@ -20,7 +21,7 @@ async def refuse_other_log(source: Source, stream: str, witness: Witness, where:
     raise CheckpointError(
         f"{where} is not translated: the source has another event at {witness.checkpoint} than its listener has "
         "handled; if the listener last ran on the target, it needs no translation; otherwise translate it from its own "
-        "server, or empty the read model and remove the checkpoint"
+        f"server, or empty the read model and remove the checkpoint. {REPEATS_SIDE_EFFECTS}"
     )
 
 

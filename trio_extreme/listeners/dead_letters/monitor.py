@@ -16,6 +16,7 @@ from trio_extreme.checkpoints.sql.session import Session
 from trio_extreme.checkpoints.sql.store import can_keep_dead_letters, open_session
 from trio_extreme.errors import CheckpointError, InvalidArgument
 from trio_extreme.listeners.waiting.stalls import Waits
+from trio_extreme.model.advice import REPEATS_SIDE_EFFECTS
 from trio_extreme.net.reminders import Reminder
 
 logger = logging.getLogger("trio_extreme.listeners")
@@ -43,7 +44,7 @@ _ROWS_PER_SECOND = 2000
 
 _OTHER_REMEDIES = (
     "; or else stop all replicas, and call rebuild() on a listener that is not started. If you discard them, the read "
-    "model lacks their events"
+    f"model lacks their events. {REPEATS_SIDE_EFFECTS}"
 )
 
 
@@ -100,7 +101,7 @@ class DeadLetterMonitor:
             if self.summary is not None:
                 raise DatabaseUnavailable(
                     f"the table {DEAD_LETTERS} of {self.store} was dropped. The listener waits for a restore; to "
-                    "continue without a restore, call rebuild() and restart the program"
+                    f"continue without a restore, call rebuild() and restart the program. {REPEATS_SIDE_EFFECTS}"
                 )
             try:
                 await table.create()

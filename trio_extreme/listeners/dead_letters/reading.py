@@ -10,6 +10,7 @@ import trio
 from trio_extreme.checkpoints.sql.dead_letters import Row
 from trio_extreme.errors import TrioExtremeError
 from trio_extreme.listeners.sources.source import Source
+from trio_extreme.model.advice import REPEATS_SIDE_EFFECTS
 from trio_extreme.model.events import Event, printable
 from trio_extreme.model.values import ALL
 from trio_extreme.operations.reading import RECREATION_TIMEOUT
@@ -54,8 +55,8 @@ async def report_found(source: Source, who: str, gone: Iterable[Row]) -> None:
         if is_found:
             logger.error(
                 "%s cannot retry its dead letter %s/%d, although the server has the event. The entry is marked as "
-                "gone, so later events of its key may have been applied without it: the read model needs a rebuild",
-                *(who, printable(row.stream), row.number),
+                "gone, so later events of its key may have been applied without it: the read model needs a rebuild. %s",
+                *(who, printable(row.stream), row.number, REPEATS_SIDE_EFFECTS),
             )
             return
         if is_found is None:
@@ -97,5 +98,6 @@ async def _read(source: Source, row: Row) -> Event | None:
         return None
     raise OtherEvent(
         f"the dead letter at {row.checkpoint} is event {row.id}, but the server has {event!r} there: connect to the "
-        "server that it came from, or call rebuild(). If you discard the entry, the read model lacks its event"
+        "server that it came from, or call rebuild(). If you discard the entry, the read model lacks its event. "
+        f"{REPEATS_SIDE_EFFECTS}"
     )

@@ -6,7 +6,9 @@ import logging
 from collections.abc import Callable
 from typing import Any
 
+from trio_extreme.errors import UnknownEventType
 from trio_extreme.listeners.handlers import name_failed
+from trio_extreme.listeners.handlers.registry import DECODING_REMEDIES
 from trio_extreme.listeners.waiting.stalls import describe
 from trio_extreme.model.typed.unreadable import is_from_decoding
 
@@ -20,6 +22,27 @@ def failed_step(given: Any, error: Exception) -> str:
     # A handler can also fail to decode some other event, for example while it runs a command.
     is_unreadable = any(is_from_decoding(error, event.stream, event.number, event.type) for event in events)
     return "decoding" if is_unreadable else "handler"
+
+
+def is_of_unknown_type(event: Any, error: Exception) -> bool:
+    """Return whether the error says that the type of this event is unknown, and not that of another event."""
+    return isinstance(error, UnknownEventType) and is_from_decoding(error, event.stream, event.number, event.type)
+
+
+def remedy_for(error: Exception) -> str:
+    """Return the library's own advice in an error, which has no event data, or "" if there is none."""
+    advice = [note for note in DECODING_REMEDIES if note in getattr(error, "__notes__", ())]
+    if isinstance(error, UnknownEventType):
+        # The user's `decode` may have changed the message.
+        message = str(UnknownEventType(error.stream, error.number, error.type))
+        advice.insert(0, message[0].upper() + message[1:])
+    return ". ".join(advice)
+
+
+def name_with_remedy(error: Exception) -> str:
+    """Return the class of an error, and its remedy in parentheses, for a message without a `hint`."""
+    remedy = remedy_for(error)
+    return f"{type(error).__name__} ({remedy})" if remedy else type(error).__name__
 
 
 class HandlerErrors:
@@ -40,7 +63,8 @@ class HandlerErrors:
     def hint(self, given: Any, error: Exception) -> str:
         """Return the end of a message about a failure. An error at a flush or a commit has no frame of the handler."""
         name = self._name_for(given, error)
-        return f"The handler is {name}. To log its exceptions, call {_TURN_ON}"
+        hint = f"The handler is {name}. To log its exceptions, call {_TURN_ON}"
+        return f"{remedy}. {hint}" if (remedy := remedy_for(error)) else hint
 
     def _name_for(self, given: Any, error: Exception) -> str:
         return name_failed(self._handle, given[0] if isinstance(given, list) else given, error)
