@@ -27,6 +27,7 @@ from trio_extreme import (
     Handlers,
     InvalidArgument,
     MemoryCheckpoints,
+    NewEvent,
     PersistentSettings,
     Position,
     ReadModelVersion,
@@ -163,10 +164,12 @@ async def test_a_mailer_with_another_filter_sends_only_the_missed_mail(service, 
 async def test_a_new_version_has_the_events_that_an_old_replica_has_skipped(mock_clock, postgres_service, lacks):
     service = postgres_service
     paid = make_dataclass("Paid", [("card", str)])
-    old, new = Handlers(EventTypes(paid)), Handlers(EventTypes(paid))
+    old, new = (Handlers(EventTypes(paid, ignore=["Opened"])) for _ in range(2))
     new.on(paid)(service.book)
     options = {"filter": Filter.by_type("Opened")} if lacks == "filter" else {}
-    await service.work(old, checkpoints=service.store(schema="v1"), **options)
+    async with service.deployed(old, checkpoints=service.store(schema="v1"), **options) as listener:
+        await service.write(rounds=2)
+        await listener.reached(await service.conn.append("account-new", NewEvent("Opened")))
     await service.work(new, checkpoints=service.store(schema="v1"))
     assert service.query("SELECT min(number) FROM v1.booked") == [(2,)]
     version = ReadModelVersion("balances", "2")

@@ -103,14 +103,15 @@ async def test_strict_handlers_pass_what_is_known_named_or_of_the_system(conn, l
 
 
 @pytest.mark.server
-async def test_a_group_parks_an_unknown_type_and_upgrades_an_old_one(conn, loans):
+async def test_a_group_stops_at_an_unknown_type_and_upgrades_an_old_one(conn, loans):
     await conn.append(unique("loans"), NewEvent("Lent.v3"))
     await conn.create_persistent(unique("loans"), "group", PersistentSettings(start_from=START))
     handlers, bodies = replica(new_types(), LentV2, strict=True)
-    await run_for(GroupListener(conn, unique("loans"), "group", handlers), 5)
+    with pytest.raises(UnknownEventType, match=r"Lent\.v3"):
+        await run_for(GroupListener(conn, unique("loans"), "group", handlers), 5)
     assert bodies == [LentV2("ana"), LentV2("ben")]
     parked = f"$persistentsubscription-{unique('loans')}::group-parked"
-    assert [event.type async for event in conn.read_stream(parked)] == ["Lent.v3"]
+    assert [event.type async for event in conn.read_stream(parked, missing_ok=True)] == []
 
 
 @pytest.mark.parametrize(

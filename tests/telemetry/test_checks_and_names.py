@@ -170,7 +170,8 @@ async def test_the_log_names_the_object_if_the_event_has_no_function(face, setti
         handlers = face.module.Handlers(EventTypes(), strict=True)
         handlers.on("Placed")(lambda event: None)
         await handle_until(face, listener_of(face, conn, conn.traced(handlers)), written)
-    assert "raised UnknownEventType. The handler is <Handlers of Placed>." in caplog.text
+    assert "raised UnknownEventType. " in caplog.text
+    assert "strict=False). The handler is <Handlers of Placed>." in caplog.text
 
 
 @each_api
