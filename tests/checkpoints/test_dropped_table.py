@@ -7,6 +7,7 @@ import subprocess
 from contextlib import closing
 from functools import partial
 
+import psycopg
 import pytest
 import trio
 
@@ -176,6 +177,16 @@ def test_a_clean_restore_loads_a_dump_with_or_without_the_trace(work, dsn, tmp_p
     assert rows_in(dsn, schema) == [0]
     work(schema=schema)
     assert rows_in(dsn, schema) == [0, 1, 2]
+
+
+@pytest.mark.postgres
+def test_a_start_does_not_replace_the_trace_that_a_running_restore_has_dropped(work, dsn):
+    work(schema="public")
+    with psycopg.connect(dsn, application_name="pg_restore", autocommit=True) as restore:
+        restore.execute(f"DROP VIEW {TABLE}_existed")
+        work(schema="public")
+        restore.execute(f"CREATE VIEW {TABLE}_existed AS SELECT 1 AS format")
+    assert rows_in(dsn, "public") == [0, 1]
 
 
 @pytest.mark.postgres

@@ -1,12 +1,13 @@
 """`MemoryCheckpoints` makes a text only when it is loaded, and still has the checkpoint of each handled event."""
 
 import gc
+import pickle
 
 import pytest
 
 from tests.support.helpers import new_events
 from tests.support.listening import listen, running
-from trio_extreme import STOP, Event, MemoryCheckpoints
+from trio_extreme import STOP, Event, Listener, MemoryCheckpoints
 from trio_extreme.checkpoints.witnesses import Witness
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
@@ -62,3 +63,15 @@ async def test_a_replaced_method_gets_each_checkpoint(conn, texts, by):
     async with running(listener := listen(conn, handle, checkpoints=store)):
         await listener.reached(19)
     assert stored == texts
+
+
+async def test_a_pickle_during_a_list_has_the_last_handled_event(conn, texts):
+    async def handle(event):
+        if event.number == 10:
+            pickles.append(pickle.dumps(store))
+            return STOP
+        return None
+
+    pickles, store = [], MemoryCheckpoints()
+    await Listener(conn, "people", handle, checkpoints=store).run()
+    assert await pickle.loads(pickles[0]).load("people") == texts[9]  # noqa: S301 - our own bytes

@@ -21,6 +21,15 @@ class MemoryCheckpoints(Checkpoints):
         # The functions of `_following`, by name.
         self._newer: dict[str, Callable[[], str | None]] = {}
 
+    def __getstate__(self) -> dict[str, object]:
+        # The functions belong to running listeners, so a copy or a pickle gets their results.
+        state = {**vars(self), "_texts": self._all_newest()}
+        del state["_newer"]
+        return state
+
+    def __setstate__(self, state: dict[str, object]) -> None:
+        vars(self).update(state, _newer={})
+
     def __repr__(self) -> str:
         return f"<MemoryCheckpoints of {len(self._texts)} names>"
 
@@ -31,7 +40,7 @@ class MemoryCheckpoints(Checkpoints):
 
     async def _load_all(self, name: str) -> dict[str, str]:  # noqa: ARG002 - it has all
         await trio.lowlevel.checkpoint()
-        return {each: text for each in [*self._newer, *self._texts] if (text := self._newest(each)) is not None}
+        return self._all_newest()
 
     async def store(self, name: str, checkpoint: str) -> None:
         """Store `checkpoint` under `name`, in memory."""
@@ -53,6 +62,9 @@ class MemoryCheckpoints(Checkpoints):
     def _newest(self, name: str) -> str | None:
         newer = self._newer.get(name)
         return (newer() if newer else None) or self._texts.get(name)
+
+    def _all_newest(self) -> dict[str, str]:
+        return {name: text for name in [*self._newer, *self._texts] if (text := self._newest(name)) is not None}
 
     def stand_by(self, name: str) -> AbstractAsyncContextManager[Callable[[], Awaitable[bool]]]:
         """Return a context manager with which a standby waits for other listeners that use this store object."""
