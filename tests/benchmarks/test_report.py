@@ -8,7 +8,7 @@ from xml.parsers.expat import ParserCreate
 
 import pytest
 
-from benchmarks import publish, report
+from benchmarks import publish, report, summary
 from benchmarks.works import DOCUMENTED, SIDES, SIZES, WORKS
 
 ROOT = Path(__file__).parents[2]
@@ -24,6 +24,10 @@ def test_the_committed_figures_come_from_one_run():
     figures = json.loads((COMMITTED / report.NAMES[0]).read_text("utf-8"))
     assert report.table(figures) in publish.PAGE.read_text("utf-8")
     assert (COMMITTED / report.NAMES[1]).read_text("utf-8") == report.picture(figures)
+
+
+def test_the_table_of_the_readme_comes_from_the_published_figures():
+    assert summary.table() in publish.README.read_text("utf-8")
 
 
 def test_all_of_it_was_measured():
