@@ -8,7 +8,12 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from tests.examples.processes import ROOT
 
-FILES = {f"shop/{path.name}": path.read_text("utf-8") for path in sorted((ROOT / "examples/shop").glob("*.py"))}
+
+def read_shop(root):
+    return {f"shop/{path.name}": path.read_text("utf-8") for path in sorted((root / "examples/shop").glob("*.py"))}
+
+
+FILES = read_shop(ROOT)
 
 
 def edited(source, *changes):

@@ -34,6 +34,15 @@ def previous_release():
     return RELEASES[-2 if is_released else -1]
 
 
+def remove_ids(db, schemas):
+    """Follow the changelog's step for going back to 0.14."""
+    (statement,) = [code for code in code_in_step("You go back to 0.14") if "regexp_replace" in code]
+    for schema in schemas:
+        with db.transaction():
+            db.execute(f"SET LOCAL search_path = {schema}")
+            db.execute(statement)
+
+
 class Replica:
     def __init__(self, name, schema, process, output):
         self.name = name
@@ -104,13 +113,8 @@ class Deployment:
         self.running.remove(replica)
 
     def remove_ids(self, *schemas):
-        """Follow the changelog's step for going back to 0.14."""
         assert self.running == []
-        (statement,) = [code for code in code_in_step("You go back to 0.14") if "regexp_replace" in code]
-        for schema in schemas:
-            with self.db.transaction():
-                self.db.execute(f"SET LOCAL search_path = {schema}")
-                self.db.execute(statement)
+        remove_ids(self.db, schemas)
 
     @contextmanager
     def frozen(self, replica):

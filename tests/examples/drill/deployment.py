@@ -97,6 +97,10 @@ class Deployment:
         """Run `trio-extreme`, and return its output."""
         return self._python("-m", "trio_extreme", *words, env=self._as_admin).stdout
 
+    def as_service(self, *words):
+        """Run `trio-extreme` as the service's user, and return its output."""
+        return self._python("-m", "trio_extreme", *words, env=self._as_service).stdout
+
     def doctor(self, *, code=0):
         """Run the manual's command for monitoring, as the service's user, and return its output."""
         options = ["--strict", "--idle-groups", "--postgres", self.dsn, "--versions", "reports_v"]
@@ -106,10 +110,10 @@ class Deployment:
         logins = {"EVENTS_ADMIN_URL": self.admin_url, "DATABASE_ADMIN_URL": self.postgres.dsn}
         self._python("-m", "shop.provision", env=self._as_service | logins, cwd=release)
 
-    def prepare(self, name, *changes):
+    def prepare(self, name, *changes, files=FILES):
         """Save a release. After a change, paste the checksum that its release step asks for. Return its folder."""
         release = self.folder / name
-        files = edited_files(FILES, *changes)
+        files = edited_files(files, *changes)
         save(release, files)
         if changes:
             refusal = self._python("-B", "-m", "shop.release", env=self._as_service, cwd=release, code=1).stderr

@@ -9,7 +9,7 @@ import ssl
 import subprocess
 import sys
 import time
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import httpx
@@ -94,6 +94,12 @@ class Server:
     def is_ready(self):
         socket.create_connection(("127.0.0.1", self.port), 1).close()
         return True
+
+    @contextmanager
+    def frozen(self):
+        self._process.send_signal(signal.SIGSTOP)
+        yield
+        self._process.send_signal(signal.SIGCONT)
 
     def stop(self, how=signal.SIGTERM):
         """Return the exit code."""

@@ -45,8 +45,10 @@ class Drill:
     def __init__(self, stack, folder):
         self._stack = stack
         self._shop = Deployment(stack, folder)
-        self._clients = Clients(lambda: [replica.url for replica in self._shop.replicas])
-        self._first = self._shop.prepare("first")
+        self._clients = Clients(
+            lambda: [replica.url for replica in wait_until(lambda: self._shop.replicas, "a replica")]
+        )
+        self._first = self._prepare("first")
 
     def start(self):
         shop = self._shop
@@ -161,16 +163,23 @@ class Drill:
         return clients.take_outcomes(), shop.take_warnings()
 
     def check_data(self):
+        self._compare_with_events(Counter(unknown=1), self._prepare("second-fixed", *SECOND_VERSION, FIX))
+
+    def _prepare(self, name, *changes):
+        return self._shop.prepare(name, *changes)
+
+    def _compare_with_events(self, other_orders, second):
+        """`other_orders` are not from the clients, and `second` is a release with the second version."""
         shop = self._shop
         self._clients.finish()
         assert set(self._clients.take_outcomes()) <= {200}
         with blocking.open_connection(shop.admin_url) as conn:
             events = list(conn.read_all(filter=Filter.by_stream("orders-")))
         sold = Counter(event.json().get("item", "unknown") for event in events)
-        assert sold == self._clients.accepted + Counter(unknown=1)
+        assert sold == self._clients.accepted + other_orders
 
         # The idle version is behind.
-        shop.run_release_step(shop.prepare("second-fixed", *SECOND_VERSION, FIX))
+        shop.run_release_step(second)
         assert dict(query(shop.dsn, "TABLE reports_v20270104_0930.sales")) == sold
         with_cents = {(item, many, 100 * many) for item, many in sold.items()}
         assert set(query(shop.dsn, "TABLE reports_v20270105_0900.sales")) == with_cents
@@ -211,13 +220,13 @@ STEPS = [
 ]
 
 
-def test_the_shop_survives_a_month():
+def run_drill(drill_class, steps):
     with ExitStack() as stack:
         # Not pytest's folder, which the users of nginx and PgBouncer cannot enter.
         folder = Path(stack.enter_context(TemporaryDirectory(prefix="drill-")))
         folder.chmod(0o755)
-        drill = Drill(stack, folder)
-        for step, allowed, may_warn in STEPS:
+        drill = drill_class(stack, folder)
+        for step, allowed, may_warn in steps:
             print(step.__name__, end=": ", flush=True)
             step(drill)
             outcomes, warnings = drill.check_recovery()
@@ -225,3 +234,7 @@ def test_the_shop_survives_a_month():
             assert set(outcomes) <= {200, *allowed}, "\n".join(warnings)
             assert may_warn or not warnings, "\n".join(warnings)
         drill.check_data()
+
+
+def test_the_shop_survives_a_month():
+    run_drill(Drill, STEPS)
