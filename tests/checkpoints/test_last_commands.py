@@ -15,7 +15,7 @@ from tests.checkpoints.own_stores import SETUP, in_shops, shop
 from tests.checkpoints.test_sqlite_thread import Alarm, Signal, raising
 from tests.support.helpers import new_events
 from tests.support.postgres import query
-from tests.support.postgres_relay import Cut, relaying
+from tests.support.postgres_relay import Cut, Relay, relaying
 from tests.support.systems import needs_signals
 from trio_extreme import STOP, CheckpointError, DeadLetter, Park, PostgresCheckpoints, Skip, blocking
 from trio_extreme.bridge.calls import Call
@@ -191,7 +191,7 @@ async def test_a_commit_that_takes_effect_long_after_a_cut_is_not_repeated(shop,
             relay.cut_after(0, Cut.BEFORE_ANSWER)
 
     calls = Counter()
-    with relaying(shop.model.dsn) as relay:
+    with relaying(f"{shop.model.dsn}?sslmode=disable", Relay(b"INSERT INTO notes")) as relay:
         store = PostgresCheckpoints(relay.dsn, setup=SETUP, timeout=600)
         await shop.handle_all(3, handle, store=store, partitions=partitions, on_error=Skip())
     assert (relay.planned_cut, shop.notes()) == (None, ["0", "1", "2"])

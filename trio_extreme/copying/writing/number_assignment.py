@@ -227,4 +227,4 @@ class Assigner:
 def other_event(stream: str, number: int) -> CopyStopped:
     """Return the error for a stream that both sides have with different events."""
     problem = f"event {number} of stream {stream!r} on the target is not the source's: somebody else has written there"
-    return CopyStopped(f"{problem}; copy to an empty server, or leave the stream out with --filter-streams", stream)
+    return CopyStopped(f"{problem}; copy to an empty server. `copy` can also omit it with --filter-streams", stream)
