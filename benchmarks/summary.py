@@ -29,12 +29,16 @@ def _find_rows() -> dict[str, tuple[float, float]]:
         trio, asyncio = (_find(*start, api, column="times as fast, by the clock") for api in ("Trio", "asyncio"))
         return trio, asyncio
 
+    def rebuilding(*start: str) -> tuple[float, float]:
+        trio, asyncio = (1 / _find(*start, column=f"{api}, times the alternative") for api in ("Trio", "asyncio"))
+        return trio, asyncio
+
     return {
         "Read a long stream": over_grpc("read a stream"),
         "Append one event at a time": over_grpc("appends in turn"),
         "A `GroupListener` with a backlog, 30 ms from the server": in_both("`GroupListener`, a backlog"),
         "A listener with `db.defer`, 1 ms from PostgreSQL": listening("one `defer`"),
-        "A rebuild in a local PostgreSQL, with `batch=500`": listening("PostgreSQL", "`defer`, `batch=500`"),
+        "A rebuild in PostgreSQL with `batch=500`, against `executemany`": rebuilding("on loopback", "one statement"),
         "A listener on SQLite": listening("SQLite", "`defer`, no `batch`"),
         "Connect, append and close": in_both("connect, append, close"),
     }
