@@ -130,7 +130,7 @@ class _Change(Generic[D]):
         def revise(stored: D) -> D:
             if expected not in (ANY, stored.version, STREAM_EXISTS if stored.version != NO_STREAM else ANY):
                 raise WrongExpectedVersion(self._holder, expected, stored.version)
-            if isinstance(document, DefaultAcl) and document.user_streams != cast("DefaultAcl", stored).user_streams:
+            if isinstance(document, DefaultAcl) and document.user_streams != cast("Any", stored).user_streams:
                 check_default_acl(document)
             return with_protection_of(stored, document)
 

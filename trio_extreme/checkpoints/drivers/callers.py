@@ -33,6 +33,7 @@ class Caller(Protocol):
     @property
     def posted_calls(self) -> set[object]:
         """The calls such as `stop` that have returned, but that Trio's thread has yet to carry out."""
+        ...
 
     def visit(self, function: Callable[[], Awaitable[Any]], *, is_concurrent: bool = False) -> Awaitable[Any]:
         """Await a function where the caller is. If it is concurrent, blocking code runs it in a worker thread."""
@@ -53,6 +54,7 @@ class Caller(Protocol):
     @property
     def borrower(self) -> Borrower:
         """The task or thread of a visit, as the borrower of a database connection."""
+        ...
 
 
 current_caller: ContextVar[Any] = ContextVar("current_call")
