@@ -46,7 +46,8 @@ def test_a_hot_path_stays_within_its_budget(name):
 @pytest.mark.long
 @pytest.mark.parametrize("run", ONE_BY_ONE, ids=lambda run: run.__name__)
 def test_an_event_costs_the_same_among_many(run):
-    few = 100 if run is library.append_pipelined else 500
+    # Each read from the socket has a cost too, so a sample must span several reads.
+    few = 100 if run is library.append_pipelined else 1000
     first = cost_of(calls_for(run, few, 2 * few), few)
     later = cost_of(calls_for(run, 5 * few, 10 * few), 5 * few)
     assert later == pytest.approx(first, rel=0.02)

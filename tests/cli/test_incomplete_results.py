@@ -190,7 +190,7 @@ def test_a_run_fails_if_a_link_into_a_projected_stream_leads_to_another_event(mo
         move.new.append("order-0", *numbered(1))
     move.old.append("order-1", *numbered(2))
     move.old.append("favourites", NewEvent("$>", b"1@$ce-order"))
-    move.cut_over()
+    move.cut_over(*["--merge"] * is_shifted)
     settle(move.new)
     result = move.cut_over()
     assert (result.code, "links of stream 'favourites' lead to other events" in result.err) == (is_shifted, is_shifted)
