@@ -3,27 +3,23 @@
 import pytest
 import trio
 
-from tests.support.answers import confirm, pushed
-from tests.support.peer import Peer, open_to
+from tests.support.helpers import new_events
 
 EVENTS = 100_000
+APPEND = 5000
 BODY = 2e-6
 """Seconds that the consumer needs for an event. Only this advances the clock, so no machine is too slow."""
 
 
 @pytest.mark.long
-async def test_a_flood_of_small_events_loses_none(autojump_clock):
-    """Thousands of events arrive each time the consumer yields to the scheduler."""
-    peer = Peer()
+async def test_a_flood_of_small_events_loses_none(conn, autojump_clock):
+    """Thousands of events arrive at a time. The subscription reads those for which its buffer has no room."""
     numbers = []
 
-    async def flood():
-        request = await confirm(peer)
-        peer.send_bytes(pushed(request, *range(EVENTS)))
-
-    async with open_to(peer) as conn, trio.open_nursery() as nursery:
-        nursery.start_soon(flood)
-        async with conn.subscribe_live("s") as events:
+    async with conn.subscribe_live("s") as events, trio.open_nursery() as nursery:
+        for _ in range(EVENTS // APPEND):
+            nursery.start_soon(conn.append, "s", new_events(APPEND))
+        with trio.fail_after(60):
             async for event in events:
                 autojump_clock.jump(BODY)
                 numbers.append(event.number)
