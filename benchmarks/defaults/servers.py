@@ -29,7 +29,7 @@ GROUPS = {"few": 2, "many": 100}
 
 
 class Servers(NamedTuple):
-    """What the works connect to."""
+    """The servers and helpers of one run."""
 
     url: str
     #: The same node, 30 ms away.

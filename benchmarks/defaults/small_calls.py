@@ -11,7 +11,7 @@ from benchmarks.defaults.sides import Row, Side, entered, listed, next_of, resul
 from trio_extreme import Filter, NewEvent, blocking
 
 _PAUSE = 0.003
-"""Seconds between live events, so that each arrives alone."""
+"""Seconds between live events."""
 
 
 async def _connect(side: Side, *, has_tls: bool) -> None:
@@ -24,7 +24,7 @@ async def _connect(side: Side, *, has_tls: bool) -> None:
 def _feed(url: str, stream: str, count: int) -> None:
     with blocking.open_connection(url) as conn:
         for _ in range(count):
-            time.sleep(_PAUSE)
+            time.sleep(_PAUSE)  # Each event must arrive alone.
             conn.append(stream, NewEvent(TYPE, DATA, is_json=True))
 
 

@@ -35,7 +35,7 @@ import asyncio, signal, worker
 
 async def handle(event):
     signal.raise_signal(signal.{})
-    await asyncio.sleep(1)
+    await asyncio.sleep(1)  # The shutdown must begin while the handler runs.
     print("finished", event.number)
 
 worker.handle = handle
@@ -46,7 +46,7 @@ import signal, threading, time, worker
 
 def handle(event):
     signal.pthread_kill(threading.main_thread().ident, signal.{})
-    time.sleep(1)
+    time.sleep(1)  # The shutdown must begin while the handler runs.
     print("finished", event.number)
 
 worker.handle = handle

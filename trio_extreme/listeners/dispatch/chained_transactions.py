@@ -60,7 +60,7 @@ class ChainedVisit(Visit[Event], Chain):
         with self._progress.waits.probing(self._describe):
             try:
                 await self._progress.handle(self, self._events[0])
-            except Exception as error:
+            except Exception as error:  # `on_error` decides about the error of an event.
                 if self._is_between_events:
                     # No event is at fault. A signal handler may have raised it.
                     raise
