@@ -1,4 +1,4 @@
-"""`python -m benchmarks.releases`: the processor time of bulk work, in this checkout and in the last release.
+"""`python -m benchmarks.releases`: the processor time of bulk work, in this checkout and in the previous release.
 
 It shows what new checks cost. Each side has a process of its own, and the two run alternately against one node, after
 a round that does not count. It needs git's history and PostgreSQL.
@@ -22,7 +22,7 @@ from psycopg.conninfo import make_conninfo
 from benchmarks.bulk_works import EVENTS, STREAM, WORKS, Places, new_events
 from benchmarks.publish import ROOT
 from benchmarks.read_models import running_node
-from tests.released.programs import RELEASES, extract
+from tests.released.programs import extract, previous_release
 from tests.support.postgres import query, running_postgres
 from trio_extreme import blocking
 
@@ -65,18 +65,19 @@ def _main() -> None:
     parser.add_argument("--rounds", type=int, default=9, help="of each side (default %(default)s)")
     parser.add_argument("--only", default="", metavar="TEXT", help="only the rows whose title contains this")
     arguments = parser.parse_args()
+    release = previous_release()
     with running_node() as url, running_postgres() as server, TemporaryDirectory() as released:
-        extract(RELEASES[-1], ["trio_extreme"], released)
+        extract(release, ["trio_extreme"], released)
         with blocking.open_connection(url) as conn:
             for _ in range(EVENTS // 500):
                 conn.append(STREAM, new_events(500))
-        # The last release may be unable to read the checkpoints of this checkout.
+        # The previous release may be unable to read the checkpoints of this checkout.
         query(server.dsn, "CREATE DATABASE released")
         with (
             _running_side(ROOT, url, server.dsn) as new,
             _running_side(Path(released).resolve(), url, make_conninfo(server.dsn, dbname="released")) as old,
         ):
-            _print_table(RELEASES[-1], [new, old], [each for each in WORKS if arguments.only in each], arguments.rounds)
+            _print_table(release, [new, old], [each for each in WORKS if arguments.only in each], arguments.rounds)
 
 
 if __name__ == "__main__":

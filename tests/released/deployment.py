@@ -14,7 +14,7 @@ from contextlib import contextmanager
 import trio
 
 from tests.documents.upgrade_steps import code_in_step
-from tests.released.programs import COMMITS, RELEASES, ROOT
+from tests.released.programs import ROOT
 from tests.released.replica import LISTENERS
 from tests.support.reaper import tie_to_this_process
 from trio_extreme import ALL, NewEvent
@@ -25,13 +25,6 @@ PATIENCE = 90
 LOG_LINE_PREFIX = "%m [%p] <%a> "
 # The server logs this for `pg_terminate_backend`, and for its idle timers.
 TERMINATION = re.compile(r"\[(\d+)\] <(.*)> FATAL: +terminating connection due to (.*)")
-
-
-def previous_release():
-    """Return the newest release with another package. The version cannot tell, as it changes only for a release."""
-    command = ["git", "diff", "--quiet", COMMITS[RELEASES[-1]], "--", "trio_extreme"]
-    is_released = subprocess.run(command, cwd=ROOT, check=False).returncode == 0
-    return RELEASES[-2 if is_released else -1]
 
 
 def remove_ids(db, schemas):

@@ -14,8 +14,8 @@ import trio
 
 from tests.proxies.conftest import certificate
 from tests.proxies.running import haproxy_lines, run_haproxy
-from tests.released.deployment import LOG_LINE_PREFIX, NEW, OLD, PATIENCE, Deployment, previous_release
-from tests.released.programs import extract
+from tests.released.deployment import LOG_LINE_PREFIX, NEW, OLD, PATIENCE, Deployment
+from tests.released.programs import extract, previous_release
 from tests.released.replica import LISTENERS
 from tests.support.postgres import dsn, pgbouncer, query, running_postgres
 from tests.support.systems import needs_signals
