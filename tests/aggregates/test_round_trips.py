@@ -120,7 +120,7 @@ async def test_the_metadata_of_a_missing_stream_is_read_after_the_stream(conn, m
             return await self._reader.__aenter__()
 
         async def __aexit__(self, *error):
-            await self._reader.__aexit__(*error)
+            await self._reader.__aexit__(*error)  # noqa: ASYNC102 - the reader shields itself
 
     monkeypatch.setattr(conn, "read_stream", LateRead)
     with pytest.raises(HistoryIncomplete):

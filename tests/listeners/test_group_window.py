@@ -60,7 +60,7 @@ class Worker:
         return len(self.begun) - len(set(self.begun))
 
     async def until_done(self, count, within):
-        with trio.fail_after(within):
+        with trio.fail_after(within):  # noqa: ASYNC912 - it only ends the wait
             while len(self.done) < count:  # noqa: ASYNC110 - the clock jumps
                 await trio.sleep(0.02)
 
