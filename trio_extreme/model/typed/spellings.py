@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from itertools import groupby
-from os.path import commonprefix
+from itertools import groupby, takewhile
+from operator import eq
 
 from trio_extreme.model.typed.shapes import Choice, Field, Hook, Record, Shape, shapes_in
 from trio_extreme.model.typed.stored_json import follow, has_key, parse, ways_to
@@ -95,7 +95,7 @@ def _tree(words: list[list[str]]) -> str:
     for _, group in groupby(sorted(words), lambda word: word[:1]):
         alike = list(group)
         # The words are sorted, so all share what the first and the last one share.
-        shared = len(commonprefix([alike[0], alike[-1]]))  # noqa: RUF071 - these are no paths
+        shared = sum(takewhile(bool, map(eq, alike[0], alike[-1])))
         rest = "" if alike[0] == alike[-1] else _tree([word[shared:] for word in alike])
         branches.append("".join(alike[0][:shared]) + rest)
     return f"(?:{'|'.join(branches)})"
