@@ -15,5 +15,5 @@ def test_typed_events_cost_little_more_than_pydantic():
     quoted, bare, defaults, *others = map(float, re.findall(r"([\d.]+) \|$", output, re.MULTILINE))
     assert quoted <= 2
     assert defaults <= 1.3
-    assert len(others) == 4
+    assert len(others) == 5
     assert max(bare, *others) <= 5
