@@ -406,7 +406,7 @@ async def test_cancelled_at_each_step(name, grpc, of_all, autojump_clock):
         async with open_admin(node.connection_string if grpc else node.settings, connect=connect) as admin:
             for step in count(1):
                 if name in DEPLOYING:
-                    await admin.ensure_projection("mine", QUERY)
+                    await admin.ensure_projection("mine", QUERY, reset=False)
                 accounts = node._service.accounts
                 accounts.create("jane", "Jane", ("staff",), "secret")
                 with cancelled_at(step, of_all=of_all) as instrument:
