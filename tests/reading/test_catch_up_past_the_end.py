@@ -149,8 +149,8 @@ async def test_a_page_prefetched_in_an_earlier_session_does_not_count_as_the_che
         await peer.send_page(end=True)
         peer.hang_up()
         await trio.sleep(5)
-        await second.confirm(0)
         await send_end(second, 0)
+        await second.confirm(0)
         await trio.sleep(5)
         assert consumer.seen == [0, 1, 2, NO_GAP, AheadOfServer(2, 0), CaughtUp()]
 
