@@ -172,6 +172,19 @@ async def test_a_commit_that_fails_is_tried_once_and_names_its_event(face, shop)
     assert sum(sql.startswith("COMMIT") for sql in statements) == 1
 
 
+@pytest.mark.parametrize("face", [AIO], ids=["aio"])
+@in_face
+async def test_a_statement_that_another_task_has_begun_belongs_to_its_event(face, shop):
+    async def handle(event, db):
+        tasks.append(asyncio.create_task(db.execute(INSERT, [event.number])))
+        await asyncio.sleep(0)
+
+    tasks = []
+    await shop.catch_up(handle)
+    await asyncio.gather(*tasks)
+    assert shop.stored() == first(COUNT)
+
+
 @in_face
 async def test_the_db_of_an_event_that_has_failed_is_over(face, shop):
     async def handle(event, db):
