@@ -14,6 +14,7 @@ from tests.support.following import (
     READ_COMPLETED,
     SUBSCRIBE,
     UNSUBSCRIBE,
+    StreamServer,
     append,
     assert_silent,
     followed,
@@ -317,6 +318,20 @@ async def test_an_unreadable_gap_is_skipped_with_a_warning_after_a_while(caplog)
         assert record.message.startswith("stream 's': events may have been skipped before 8")
         await subscription.push(10)
         assert await subscription.items(1) == [10]
+
+
+async def test_events_behind_a_gap_do_not_hide_those_of_a_restored_server(caplog):
+    original, restored = StreamServer().serve(4), StreamServer().serve(6)
+    async with open_to_each(original, restored) as conn, followed(conn.subscribe("s", after=3)) as consumer:
+        await trio.sleep(1)
+        await original.push(8, 9)
+        await trio.sleep(1)
+        await original.disconnect()
+        await trio.sleep(2 * GAP_TIMEOUT)
+        assert consumer.numbers == [4, 5, 6]
+        await restored.push(7, 8, 9, 10)
+        assert consumer.numbers == [4, 5, 6, 7, 8, 9, 10]
+    assert "may have been skipped" not in caplog.text
 
 
 async def test_a_gap_in_a_deleted_stream_is_skipped():

@@ -6,9 +6,11 @@ from trio.testing import wait_all_tasks_blocked
 from tests.support.answers import log_page, record
 from tests.support.following import (
     APPEARED,
+    NO_GAP,
     READ_LOG,
     READ_LOG_COMPLETED,
     SUBSCRIBE,
+    StreamServer,
     append,
     assert_silent,
     followed,
@@ -148,6 +150,22 @@ async def test_pushed_events_that_pages_never_reach_are_delivered_after_a_while(
         assert consumer.seen == [10, CaughtUp(), 40, 50, 60]
         await peer.push(70)
         assert consumer.seen == [10, CaughtUp(), 40, 50, 60, 70]
+
+
+async def test_events_behind_a_gap_are_not_delivered_for_the_next_server(peer):
+    restored = StreamServer()
+    restored.always(READ_LOG, READ_LOG_COMPLETED, log_page([], 15, 15))
+    async with open_to_each(peer, restored) as conn, followed(conn.subscribe_all()) as consumer:
+        await peer.send_log_page(10)
+        await peer.send_log_page()
+        peer.always(READ_LOG, READ_LOG_COMPLETED, log_page([], 15, 15))
+        await peer.confirm_log(30)
+        await trio.sleep(END_TIMEOUT + 0.3)
+        await peer.push(40, 50)
+        await peer.disconnect()
+        await trio.sleep(2 * GAP_TIMEOUT)
+    assert consumer.seen[:3] == [10, CaughtUp(), NO_GAP]
+    assert consumer.numbers == [10]
 
 
 async def test_it_catches_up_with_a_log_that_ends_with_an_empty_append(conn, version):
