@@ -139,8 +139,8 @@ def both_bodies(kind, value):
         (SecretStr, SecretStr("hunter2"), "is a secret"),
         (SecretBytes | None, SecretBytes(b"hunter2"), "is a secret"),
         # pydantic 2.10 refuses these itself.
-        (dict[str, Any], {"a": [SecretStr("hunter2")]}, "is a secret|unknown type"),
-        (Open, Open(password=SecretStr("hunter2")), "value.password is a secret|unknown type"),
+        (dict[str, Any], {"a": [SecretStr("hunter2")]}, "is a secret"),
+        (Open, Open(password=SecretStr("hunter2")), "value.password is a secret"),
     ],
     ids=str,
 )

@@ -69,12 +69,12 @@ def _mismatch(value: object) -> _Problem:
 
 
 class BodyCheck:
-    """The check of one body, which was written as `data`. `shape_of` returns the shape of a class.
+    """The check of one body, which was written as `data`, or None if that failed.
 
-    Each method gets the hooks of all shapes around its value.
+    `shape_of` returns the shape of a class. Each method gets the hooks of all shapes around its value.
     """
 
-    def __init__(self, data: bytes, shape_of: Callable[[type], Shape]) -> None:
+    def __init__(self, data: bytes | None, shape_of: Callable[[type], Shape]) -> None:
         self._data = data
         self._shape_of = shape_of
 
@@ -184,7 +184,7 @@ class BodyCheck:
             return self._check_items(repeat(UNTYPED), value, hooks)
         if isinstance(value, dict):
             return self._check_items(repeat(UNTYPED), chain(value, value.values()), hooks)
-        if hasattr(type(value), "get_secret_value") and _MASK in self._data:
+        if hasattr(type(value), "get_secret_value") and (self._data is None or _MASK in self._data):
             return _Problem("{} is a secret, so only asterisks would be stored; use str, or a serializer")
         if not is_body(value):
             return None
