@@ -11,7 +11,7 @@ pytestmark = pytest.mark.slow
 
 TABLE = tomllib.loads(BUDGETS.read_text("utf-8"))
 # Calls of C functions differ between interpreters.
-COUNTS_C = sys.implementation.name == "cpython" and sys.version_info[:2] == (3, 11)
+COUNTS_C = sys.implementation.name == "cpython" and sys.version_info[:2] == (3, 15)
 
 
 @pytest.mark.parametrize("path", PATHS, ids=lambda path: path.__name__)
