@@ -4,10 +4,11 @@ import json
 import re
 
 import pytest
+import trio
 
 from tests.cli.exporting import numbers, wait_for_links
 from tests.cli.shell import numbered
-from trio_extreme import Connection, NewEvent
+from trio_extreme import ALL, Connection, FileCheckpoints, Filter, Listener, NewEvent, Position
 
 AHEAD = "its read model is ahead of the events"
 
@@ -109,6 +110,49 @@ def test_a_checkpoint_at_the_end_of_the_log_is_not_newer(admin, server, other, b
     rewrite_without(backup, "format", "backup")
     result = admin("translate", backup, other.admin_url, f"{head}@$all")
     assert (result.code, "may be newer than the backup" in result.err) == (0, True)
+
+
+def run_filtered_listener(server, store):
+    """Return the numbers of the events of order-1 that a listener handles on its way to the end of the log."""
+    handled = []
+
+    async def handle(event):
+        handled.append(event.number)
+
+    async def run(conn):
+        options = {"filter": Filter.by_stream("order-1"), "checkpoints": FileCheckpoints(store), "name": "orders"}
+        listener = Listener(conn, ALL, handle, **options)
+        async with trio.open_nursery() as nursery:
+            await nursery.start(listener.run)
+            await listener.reached(await conn.head())
+            await listener.pause()
+            nursery.cancel_scope.cancel()
+
+    server.call(run)
+    return handled
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("loses_handled_event", [False, True])
+def test_a_filtered_listener_is_ahead_only_if_it_has_handled_a_lost_event(
+    admin, server, other, backup, url, *, loses_handled_event
+):
+    if loses_handled_event:
+        append(server, "order-1")
+    unmatched = append(server, "cart-2")
+    store = backup.with_name("checkpoints.json")
+    run_filtered_listener(server, store)
+    assert Position.parse(json.loads(store.read_text("utf-8"))["orders"].partition("@")[0]) >= unmatched
+    assert admin("import --restore --url", url, backup).code == 0
+
+    result = admin("translate", backup, url, "--file", store, "orders")
+
+    if loses_handled_event:
+        result.assert_fails(1, AHEAD)
+    else:
+        assert (result.code, result.err) == (0, "")
+        append(other, "order-1")
+        assert run_filtered_listener(other, store) == [3]
 
 
 @pytest.mark.slow

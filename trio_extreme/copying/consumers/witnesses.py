@@ -25,6 +25,12 @@ async def refuse_other_log(source: Source, stream: str, witness: Witness, where:
     )
 
 
+async def has_witness(source: Source, stream: str, witness: Witness) -> bool:
+    """Return whether the source has the event of a witness, in its place."""
+    found = await _read(source, stream, witness.checkpoint)
+    return any(event is not None and witness.is_event(event) for event in found)
+
+
 async def translate_witness(pair: Pair, stream: str, witness: Witness, checkpoint: int | Position) -> Witness | None:
     """Return the witness of a translated checkpoint. A copy keeps the ids of events, but not their places."""
     record, event = await _read(pair.target, stream, checkpoint)
