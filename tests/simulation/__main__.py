@@ -16,31 +16,10 @@ from collections.abc import Iterator
 from concurrent.futures import FIRST_COMPLETED, ProcessPoolExecutor, wait
 from itertools import count, islice, takewhile
 
-from tests.simulation.bugs import BUGS, KINDS, planted
-from tests.simulation.clusters import simulate_cluster
-from tests.simulation.commands import simulate_commands
-from tests.simulation.day import Day, command
-from tests.simulation.deploys import simulate_deploys
-from tests.simulation.elections import simulate_elections
-from tests.simulation.listening import simulate_listeners
+from tests.simulation.bugs import BUGS, KINDS
+from tests.simulation.day import command
+from tests.simulation.kinds import find_problems, run_day
 from tests.simulation.pinning import pin
-from tests.simulation.proxied import simulate_proxy
-from tests.simulation.recreations import simulate_recreations
-from tests.simulation.restores import simulate_restores
-from tests.simulation.simulation import simulate
-from tests.simulation.stalled_listening import simulate_stalls
-
-OTHER_DAYS = {
-    "cluster": simulate_cluster,
-    "decide": simulate_commands,
-    "deploy": simulate_deploys,
-    "elect": simulate_elections,
-    "listen": simulate_listeners,
-    "restore": simulate_restores,
-    "proxy": simulate_proxy,
-    "recreate": simulate_recreations,
-    "stall": simulate_stalls,
-}
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -59,18 +38,6 @@ def main(arguments: list[str] | None = None) -> int:
         end, enough = time.monotonic() + options.minutes * 60, options.first + options.at_least
         seeds = takewhile(lambda seed: seed < enough or time.monotonic() < end, count(options.first))
     return run_days(seeds, kind, options.bug, options.jobs)
-
-
-def run_day(seed: int, kind: str, bug: str) -> Day:
-    with planted(bug):
-        if other := OTHER_DAYS.get(kind):
-            return other(seed)
-        return simulate(seed, kind)
-
-
-def find_problems(seed: int, kind: str, bug: str) -> tuple[int, list[str], Counter[str]]:
-    day = run_day(seed, kind, bug)
-    return seed, day.problems, day.counts
 
 
 def run_days(seeds: Iterator[int], kind: str, bug: str, jobs: int) -> bool:

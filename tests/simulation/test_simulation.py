@@ -1,5 +1,9 @@
 """The days of the first seeds, of some with a node that keeps its log, and of those that ever failed."""
 
+import subprocess
+import sys
+from pathlib import Path
+
 import pytest
 
 from tests.simulation.__main__ import main
@@ -67,6 +71,13 @@ def test_a_good_seed_shows_what_happened_only_when_asked(capsys):
     assert capsys.readouterr().out.startswith("seed 1: nothing is wrong")
     assert main(["--seed", "1", "--trace"]) == 0
     assert len(capsys.readouterr().out.splitlines()) > 100
+
+
+@pytest.mark.slow
+def test_the_workers_of_the_command_find_their_function():
+    command = [sys.executable, "-m", "tests.simulation", "--seeds", "2", "--jobs", "2", "--listen"]
+    done = subprocess.run(command, cwd=Path(__file__).parents[2], stdout=subprocess.PIPE, text=True, check=True)
+    assert done.stdout.splitlines()[-1].startswith("2 seeds in ")
 
 
 @pytest.mark.long

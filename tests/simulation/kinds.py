@@ -1,0 +1,40 @@
+"""Runs a day of any kind. Worker processes import this, which they cannot do with `__main__`."""
+
+from collections import Counter
+
+from tests.simulation.bugs import planted
+from tests.simulation.clusters import simulate_cluster
+from tests.simulation.commands import simulate_commands
+from tests.simulation.day import Day
+from tests.simulation.deploys import simulate_deploys
+from tests.simulation.elections import simulate_elections
+from tests.simulation.listening import simulate_listeners
+from tests.simulation.proxied import simulate_proxy
+from tests.simulation.recreations import simulate_recreations
+from tests.simulation.restores import simulate_restores
+from tests.simulation.simulation import simulate
+from tests.simulation.stalled_listening import simulate_stalls
+
+OTHER_DAYS = {
+    "cluster": simulate_cluster,
+    "decide": simulate_commands,
+    "deploy": simulate_deploys,
+    "elect": simulate_elections,
+    "listen": simulate_listeners,
+    "restore": simulate_restores,
+    "proxy": simulate_proxy,
+    "recreate": simulate_recreations,
+    "stall": simulate_stalls,
+}
+
+
+def run_day(seed: int, kind: str, bug: str) -> Day:
+    with planted(bug):
+        if other := OTHER_DAYS.get(kind):
+            return other(seed)
+        return simulate(seed, kind)
+
+
+def find_problems(seed: int, kind: str, bug: str) -> tuple[int, list[str], Counter[str]]:
+    day = run_day(seed, kind, bug)
+    return seed, day.problems, day.counts
