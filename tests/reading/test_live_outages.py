@@ -179,11 +179,40 @@ async def test_in_a_recreated_stream_only_new_events_can_be_a_gap(version, max_c
     async with open_server(version) as (node, admin), (route := Route(node)).open() as conn:
         await admin.append("prices", new_events(1))
         await admin.delete_stream("prices", expected=ANY)
+        await admin.update_metadata("prices", max_count=max_count)
         async with conn.subscribe_live("prices") as events:
             async with route.down():
                 await admin.append("prices", new_events(3))
-                await admin.update_metadata("prices", max_count=max_count)
             assert await received(events) == expected
+
+
+@pytest.mark.parametrize(("version", "expected"), [("5.0", [1, 2, 3]), ("26.1", [GAP, 1, 2, 3])])
+async def test_only_tcp_shows_that_new_metadata_of_a_recreated_stream_hides_nothing(version, expected):
+    async with open_server(version) as (node, admin), (route := Route(node)).open() as conn:
+        await admin.append("prices", new_events(1))
+        await admin.delete_stream("prices", expected=ANY)
+        async with conn.subscribe_live("prices") as events:
+            async with route.down():
+                await admin.append("prices", new_events(3))
+                await admin.update_metadata("prices", max_count=9)
+            assert await received(events) == expected
+
+
+@both_protocols
+@pytest.mark.parametrize("is_deleted_again", [True, False], ids=["deleted", "truncated"])
+async def test_new_events_of_a_recreated_stream_that_are_hidden_again_are_a_gap(version, is_deleted_again):
+    async with open_server(version) as (node, admin), (route := Route(node)).open() as conn:
+        await admin.append("prices", new_events(1))
+        await admin.delete_stream("prices", expected=ANY)
+        async with conn.subscribe_live("prices") as events:
+            async with route.down():
+                await admin.append("prices", new_events(2))
+                if is_deleted_again:
+                    await admin.delete_stream("prices", expected=ANY)
+                else:
+                    await admin.update_metadata("prices", truncate_before=3)
+                await admin.append("prices", new_events(1))
+            assert await received(events) == [GAP, 3]
 
 
 @both_protocols

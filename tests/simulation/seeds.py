@@ -27,6 +27,7 @@ FAILED_OVER_GRPC = {
     504: "a live subscription reported no gap when its stream was deleted between a broken call and the next one",
     12000214: "the simulation expected a filtered read to end although the node had dropped its page",
     12000231: "the simulation expected a reconnect while a group's retries hid that the way to the node was cut",
+    15000788: "a live subscription to a deleted stream reported no gap after it was recreated twice in an outage",
 }
 
 FOUND_BY = {
