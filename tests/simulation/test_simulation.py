@@ -73,7 +73,6 @@ def test_a_good_seed_shows_what_happened_only_when_asked(capsys):
     assert len(capsys.readouterr().out.splitlines()) > 100
 
 
-@pytest.mark.slow
 def test_the_workers_of_the_command_find_their_function():
     command = [sys.executable, "-m", "tests.simulation", "--seeds", "2", "--jobs", "2", "--listen"]
     done = subprocess.run(command, cwd=Path(__file__).parents[2], stdout=subprocess.PIPE, text=True, check=True)
