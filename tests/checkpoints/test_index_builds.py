@@ -60,6 +60,25 @@ def building(dsn, sql=CREATE):
     assert query(dsn, "SELECT FROM pg_index WHERE NOT indisvalid") == []
 
 
+@contextmanager
+def build_that_waits(dsn):
+    """Run a build that waits for an older transaction during the block. It must then succeed."""
+    with ThreadPoolExecutor(1) as threads:
+        with psycopg.connect(dsn) as older:
+            older.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+            build = threads.submit(query, dsn, CREATE)
+            wait_until(lambda: query(dsn, "SELECT FROM pg_locks WHERE locktype = 'virtualxid' AND NOT granted"))
+            yield
+        build.result(PATIENCE)
+
+
+@pytest.fixture
+def late_deadlock_checks(dsn):
+    query(dsn, "ALTER ROLE ALL SET deadlock_timeout = '1h'")
+    yield
+    query(dsn, "ALTER ROLE ALL RESET deadlock_timeout")
+
+
 @pytest.fixture
 def count_requests(postgres):
     """A function that returns how many lock requests have timed out during the test."""
@@ -130,6 +149,28 @@ def test_a_build_may_end_during_the_first_attempts_of_twenty_listeners(start, sh
     for replica in replicas:
         replica.until_at(0)
     assert shop.rows() == [0] * len(drivers)
+
+
+@with_own_store
+@pytest.mark.usefixtures("sales", "late_deadlock_checks")
+def test_setup_requests_no_lock_before_a_build_has_checked_for_a_deadlock(
+    *, start, shop, dsn, role, driver, count_requests, caplog
+):
+    shop.query("ALTER TABLE sales OWNER TO clerk")
+    with build_that_waits(dsn):
+        replica = start(store=driver.store(role, setup=f"DO $$ BEGIN {INDEX}; END $$", timeout=2))
+        replica.until(lambda: WARNING in caplog.text or count_requests())
+        assert count_requests() == 0
+    replica.until_at(0)
+    assert shop.rows() == [0]
+
+
+@with_own_store
+@pytest.mark.usefixtures("sales")
+def test_a_setup_that_does_not_need_the_table_runs_while_a_build_waits_for_a_long_transaction(start, dsn, driver):
+    setup = f"DO $$ BEGIN IF to_regclass('by_number') IS NULL THEN {INDEX}; END IF; END $$"
+    with build_that_waits(dsn):
+        start(store=driver.store(dsn, setup=setup)).until_at(0)
 
 
 @with_own_store

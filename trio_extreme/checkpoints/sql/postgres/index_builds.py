@@ -7,6 +7,8 @@ Rule 1: `setup` does not run while a build holds a table that one of its stateme
 Rule 2: if `setup` only mentions that table, it may need no lock. It runs, but its lock requests stay short.
 Rule 3: whatever takes the same lock counts as a build, except VACUUM and ANALYZE. They wait for no transaction, and
 autovacuum gives way only to a request that has waited for `deadlock_timeout`.
+Rule 4: a build checks for a deadlock once in each wait, after `deadlock_timeout`. Even a short request can meet that
+check, so rule 2 lets `setup` run only if the build does not wait, or has that check behind it.
 """
 
 from __future__ import annotations
@@ -34,6 +36,11 @@ _BUILDS = f"""
 _OF_TABLES = _BUILDS.format(table="relation")
 _OF_PARENTS = _BUILDS.format(table="pg_partition_root(relation)")
 _VACUUMS = "SELECT pid FROM pg_stat_progress_vacuum UNION ALL SELECT pid FROM pg_stat_progress_analyze"
+# On a busy host, the check can be late. `waitstart` is NULL for a moment after a wait has begun.
+_BEFORE_DEADLOCK_CHECK = """
+    SELECT pid FROM pg_locks WHERE NOT granted
+        AND coalesce(clock_timestamp() - waitstart < 2 * CAST(current_setting('deadlock_timeout') AS interval), true)
+"""
 
 
 class _Build(NamedTuple):
@@ -45,27 +52,36 @@ class _Build(NamedTuple):
     #: True if it holds only a partition of this table.
     is_on_partition: bool = False
 
+    def describe(self) -> str:
+        return f"session {self.pid} on the table {self.schema}.{self.table}"
+
 
 def give_way_to_builds(connection: Connection, setup: str) -> bool:
-    """Raise `SetupGaveWay` if rule 1 applies. Return whether rule 2 does."""
+    """Raise `SetupGaveWay` if rule 1 or 4 applies. Return whether rule 2 does."""
     builds = _list_builds(connection) if setup else []
     if not builds:
         return False
     for build in builds:
         needed = tables_to_lock(setup, with_partitions=build.is_on_partition)
         if (build.schema, build.table) in needed or (build.is_visible and (build.table,) in needed):
-            raise SetupGaveWay(setup, f"session {build.pid} on the table {build.schema}.{build.table}")
+            raise SetupGaveWay(setup, build.describe())
     names = names_in(setup)
     # Versions and tenants have tables of the same name in other schemas.
     reachable = [build for build in builds if build.is_visible or names & {build.schema.lower(), "search_path"}]
-    return any(build.table.lower() in names for build in reachable)
+    mentioned = {build.pid: build for build in reachable if build.table.lower() in names}
+    if not mentioned:
+        return False
+    for (pid,) in _fetch_if_allowed(connection, _BEFORE_DEADLOCK_CHECK):
+        if pid in mentioned:
+            raise SetupGaveWay(setup, mentioned[pid].describe())
+    return True
 
 
 def shorten(limit: float) -> float:
     """Return the limit for a lock request under rule 2.
 
-    A build also waits for the sessions that queue for the lock of `setup`. So the first attempts of dozens of listeners
-    together have to stay below `deadlock_timeout`, which is a second by default.
+    A build may begin to wait at any moment, so a request must end well within `deadlock_timeout`. Dozens of listeners
+    make their first attempts one after another, and each of those holds up the table's writers.
     """
     return min(limit / 10, FIRST_LOCK_LIMIT)
 
