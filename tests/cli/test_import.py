@@ -6,6 +6,7 @@ from uuid import UUID, uuid4
 import pytest
 
 from tests.cli.shell import Subprocess, run
+from tests.cli.test_whole_backups import EMPTY
 from trio_extreme import NewEvent
 
 
@@ -66,10 +67,11 @@ def test_stream_option_overrides_the_stream(cli):
 
 @pytest.mark.slow
 def test_an_interrupted_import_can_be_continued(cli):
+    more_than_is_buffered = "\n" * 1_000_000
     with Subprocess("import") as command:
-        command.type(lines(300))
-        # More than the pipe and one read hold, so this returns only after the events were appended.
-        command.type("\n" * 1_000_000 + line(300)[:-5])
+        command.type(lines(300) + more_than_is_buffered)
+        # The command reads one batch ahead. So it reads past this batch without events only after it has counted ours.
+        command.type(EMPTY.decode() + more_than_is_buffered + line(300)[:-5])
         assert command.interrupt() == (130, "", "300 events imported\n")
     assert cli("import", stdin=lines(400)).err == "100 events imported, 300 were already there\n"
     assert read_data() == "".join(map(str, range(400)))
