@@ -135,3 +135,28 @@ async def test_a_browser_resumes_after_its_last_event_of_a_stream_of_links_or_st
     rest = await browse(int(first[-1]["id"]))
     assert [int(message["data"]) for message in first + rest] == list(range(3, 10))
     assert await browse(100) == first + rest
+
+
+async def test_a_browser_that_leaves_a_quiet_stream_is_noticed_by_a_failed_send(conn, autojump_clock):
+    parts, has_left, has_failed = [], trio.Event(), trio.Event()
+
+    async def send(message):
+        await trio.lowlevel.checkpoint()
+        if has_left.is_set():
+            has_failed.set()
+            raise BrokenPipeError
+        parts.append(message.get("body", b"").decode())
+
+    async def receive():
+        await has_failed.wait()
+        return {"type": "http.disconnect"}
+
+    with trio.fail_after(100):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(sse.EventStream(conn, None), {}, receive, send)
+            await trio.sleep(40)
+            await conn.append("news", NewEvent.json("Rain", "today"))
+            await trio.sleep(1)
+            has_left.set()
+    assert parts == ["", ": keep-alive\n\n", ": keep-alive\n\n", 'id: 0\nevent: Rain\ndata: "today"\n\n']
+    assert not conn.statistics().subscriptions
