@@ -3,8 +3,6 @@
 Machines drift by more than the ratios do, so figures of different runs are not to be compared; ratios are.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import json

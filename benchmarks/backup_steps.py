@@ -3,8 +3,6 @@
 The last line on standard error has the seconds of processor time, without the imports, and the peak memory in bytes.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -6,8 +6,6 @@ step's time counts. The protocol is gRPC. With `--all`, it also measures plain i
 With `--streams 20000 200000` it instead prints the time and the peak memory for that many streams of one event.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

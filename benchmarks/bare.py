@@ -6,8 +6,6 @@ no correlation, queues, timeouts or error handling. `append_blocking` shows what
 Ratios can only be compared while the baseline stays the same, so change its loops in commits of their own.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

@@ -3,8 +3,6 @@
 This process takes the title of a work from each line of its input, and prints the processor seconds for one event.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """The measured works: each by the bare loop and by the library."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import TypeAlias

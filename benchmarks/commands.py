@@ -6,8 +6,6 @@ conflict. Three rows have a state that keeps each payment as a dataclass. The la
 first command of a new `Aggregates`, in the worst case of almost `every` events after the snapshot.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections import defaultdict
@@ -16,7 +14,7 @@ from dataclasses import dataclass
 from decimal import Decimal
 from functools import partial
 from statistics import median
-from typing import Any, TypeVar
+from typing import Any
 from uuid import uuid4
 
 import trio
@@ -24,8 +22,6 @@ import trio
 from benchmarks.connecting import settings
 from benchmarks.peer import running
 from trio_extreme import Aggregates, Connection, EventTypes, NewEvent, Snapshots, WrongExpectedVersion, open_connection
-
-S = TypeVar("S")
 
 SHORT, LONG = 10, 10_000
 HUGE = 200_000
@@ -49,7 +45,7 @@ def _add(balance: Decimal, event: _Deposited) -> Decimal:
     return balance + event.amount
 
 
-async def _plain_loop(
+async def _plain_loop[S](
     conn: Connection, initial: Callable[[], S], evolve: Callable[[S, _Deposited], S], stream: str
 ) -> None:
     new = NewEvent.of(_ONE)

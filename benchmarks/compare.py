@@ -6,8 +6,6 @@ the bare loop take turns in one. In each round every client does every work. Oth
 `build/peers`, where `nox -s compare` installs them; one that is not there has no figures.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

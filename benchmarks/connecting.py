@@ -1,7 +1,5 @@
 """The settings for the peer. They are not in `library`, which loads listeners that `memory` would count."""
 
-from __future__ import annotations
-
 from trio_extreme import Settings
 
 

@@ -6,8 +6,6 @@ with the bare loop, against the canned peer. Each server has a process of its ow
 With `--streams 1000000` it instead copies and checks that many streams of one event, and prints the peak memory.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -4,8 +4,6 @@ Each replica is an asyncio process, whose listeners each have a version and a st
 that of the server's processes for their sessions, from /proc, so this needs Linux.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

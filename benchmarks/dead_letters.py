@@ -4,8 +4,6 @@ A bad deploy fails for one event of each key, and a fixed deploy applies them al
 costs the same in a long queue as in a short one.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import time

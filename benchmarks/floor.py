@@ -4,8 +4,6 @@ These loops still check nothing and survive nothing. They show how much of the d
 of the interface.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections import deque

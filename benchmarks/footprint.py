@@ -1,7 +1,5 @@
 """`python -m benchmarks.footprint`: the memory of an idle connection, and the memory and disk of a node with a file."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import tracemalloc

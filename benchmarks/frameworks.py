@@ -1,9 +1,7 @@
 """The stores for SQLAlchemy and Django in `benchmarks.postgres`, each beside a plain loop through the same driver.
 
-Packages are imported when they are used. They are in `tests/examples/requirements.txt`.
+Packages are imported when they are used. They are in the dependency group `frameworks`.
 """
-
-from __future__ import annotations
 
 import asyncio
 import time

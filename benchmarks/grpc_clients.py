@@ -9,8 +9,6 @@ the bytes back.
 `--compression` measures instead what gzip saves and costs. gRPC compresses each event alone.
 """
 
-from __future__ import annotations
-
 import argparse
 import gzip
 import json

@@ -1,7 +1,5 @@
 """The work of `benchmarks.grpc_clients`, written once for each client as its users would write it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -1,7 +1,5 @@
 """The work of `benchmarks.bare`, done through the library as its users would write it."""
 
-from __future__ import annotations
-
 import time
 from typing import TYPE_CHECKING, Any
 

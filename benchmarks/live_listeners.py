@@ -4,8 +4,6 @@ The table `distant` has PostgreSQL one millisecond away, where round trips decid
 PostgreSQL on this machine, where processor time decides. `live_loops.py` has the code of all sides.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections.abc import Callable

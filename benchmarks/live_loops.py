@@ -3,8 +3,6 @@
 Every side parses the same JSON, sends the same upserts, and moves a checkpoint in each transaction.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator, Callable

@@ -3,8 +3,6 @@
 The events come from a peer in another process, which makes them on the fly; only this process is measured.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import re

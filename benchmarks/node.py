@@ -4,8 +4,6 @@ Node and peer are processes of their own, and the library does the same against 
 and reads of what was appended, in pages of 500. The peer only sends prepared bytes, so it is the upper limit.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

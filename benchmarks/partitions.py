@@ -4,8 +4,6 @@ Each event is counted in one of 1,000 rows, whose number is its key. The clock s
 A figure is the median of the ratios within the rounds. As a program, this is the relay that delays the database.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 import sys

@@ -8,8 +8,6 @@ It is no server: it knows one stream under every name but one, believes every pa
 subscribes is pushed all events, as if they were written at that moment.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import socket

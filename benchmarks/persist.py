@@ -6,8 +6,6 @@ and an embedded node with a file, all in this process, and each is awaited as us
 said. A commit of the node takes what has come meanwhile, so more at a time means fewer waits for the disk.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sqlite3

@@ -7,8 +7,6 @@ of the ratios within the rounds. Then typed `Handlers` handle a million events i
 after each tenth. The stores for SQLAlchemy and Django have a table of their own: see `benchmarks/frameworks.py`.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -3,8 +3,6 @@
 The relay runs in another process. It uses `select`, because the timers of an event loop are too coarse.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import threading

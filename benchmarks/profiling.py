@@ -4,8 +4,6 @@ The profiler's own cost falls on calls: it shows what is called how often, not w
 only when `python -m benchmarks` shows it.
 """
 
-from __future__ import annotations
-
 import argparse
 import cProfile
 import pstats

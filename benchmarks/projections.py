@@ -5,8 +5,6 @@ engine. Then the log grows to ten times as many events and streams, and the coun
 both processes should stay level. It reads /proc, so it needs Linux.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -4,8 +4,6 @@ Each page marks the place of each output with two comments, the first of which h
 several places, it runs once, and each place gets one of its tables.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import shlex

@@ -5,8 +5,6 @@ uses the same server as the listeners, an embedded node in another process, over
 and of PostgreSQL does not count on any side. `rebuilds.py` has the code of all sides.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
@@ -120,7 +118,7 @@ def _compare_clock(near: Rebuild, rounds: int) -> None:
         for place, rebuild in ("on loopback", near), (f"{1000 * _DELAY:g} ms away", distant):
             for title, work in _workloads(rebuild).items():
                 *ours, theirs = measure(work, rounds, *listeners, run_alternative)
-                cells = [_with_range(list(map(truediv, times.clock, theirs.clock))) for times in ours]
+                cells = [_with_range(list(map(truediv, times.clock, theirs.clock, strict=True))) for times in ours]
                 _row(place, title, f"{1e6 * median(theirs.clock) / work.events:.1f}", *cells)
 
 

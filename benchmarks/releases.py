@@ -4,8 +4,6 @@ It shows what new checks cost. Each side has a process of its own, and the two r
 a round that does not count. It needs git's history and PostgreSQL.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Writes the results of `benchmarks.compare` as tables and a chart, from the figures alone."""
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from statistics import median, quantiles

@@ -7,8 +7,6 @@ process, and speaks gRPC with TLS.
 With `--combined`, one replica has all read models on one listener, and is compared with a hand-written loop.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

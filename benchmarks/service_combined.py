@@ -5,8 +5,6 @@ commands and insert the same rows. Each prints a line when it has started. It th
 number of commands, with the processor seconds that they have taken.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

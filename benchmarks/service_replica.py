@@ -4,8 +4,6 @@ It prints a line when all listeners have started. Then it answers each line of i
 `load SECONDS`, with a line of JSON.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -4,8 +4,6 @@ An argument delays each of its answers by that many seconds, and a second argume
 the third argument, it prints the port for gRPC.
 """
 
-from __future__ import annotations
-
 import sys
 
 import trio

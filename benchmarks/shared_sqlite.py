@@ -1,7 +1,5 @@
 """`python -m benchmarks.shared_sqlite`: the cost of a transaction among few and many listeners on one SQLite file."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import time

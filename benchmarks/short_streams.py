@@ -4,8 +4,6 @@ An embedded node runs in another process, and a relay in a third delays the traf
 alternately. `nox -s compare` installs photon-pump. Without it, only the library is measured.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

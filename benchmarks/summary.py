@@ -1,7 +1,5 @@
 """`python -m benchmarks.summary`: the README's table of speed, from the figures in benchmarks/README.md."""
 
-from __future__ import annotations
-
 from benchmarks.publish import PAGE
 
 

@@ -4,8 +4,6 @@ The embedded nodes are in another process. For live events, they write about one
 The client is blocked while a burst is appended, so that it finds a backlog. The two sides of a row take turns.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import ssl

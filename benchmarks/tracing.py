@@ -3,8 +3,6 @@
 The SDK records each span, and exports none.
 """
 
-from __future__ import annotations
-
 import argparse
 from functools import partial
 from statistics import median

@@ -3,8 +3,6 @@
 The two sides of a row take short turns, and each figure is the median of the rounds. Times are processor time.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Callable
 from dataclasses import dataclass, make_dataclass

@@ -1,7 +1,5 @@
 """The works that are measured side by side."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 SIZES = (256, 4096)

@@ -1,7 +1,5 @@
 """How Sphinx makes a site of these pages: `nox -s docs`. They are plain Markdown, and can be read without it."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from html import escape

@@ -4,8 +4,6 @@ Each account has its own stream. The server's projection `$by_category` puts a l
 `$ce-account`, in the order in which they were written.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import TYPE_CHECKING
 

@@ -3,8 +3,6 @@
 Without `with_notices()` you get only the events, in the same order and each once.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import trio

@@ -18,8 +18,6 @@ started by `MyApp.People.start_link(MyApp.Conn, "people", read_per_page: 1000)`.
 `get_last_event` and the code that saved it, `handlers` replaces `process_push`, and a nursery the supervisor.
 """
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING

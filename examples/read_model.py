@@ -5,8 +5,6 @@ and it continues correctly. With a URL and a file it follows that server:
 `python examples/read_model.py eventstore://admin:changeit@localhost:1113 totals.db`.
 """
 
-from __future__ import annotations
-
 import signal
 import sqlite3
 import sys

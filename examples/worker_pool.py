@@ -3,8 +3,6 @@
 If a worker crashes before its ack, the group gives the job to another one. No job is lost, but one may be done twice.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 import trio

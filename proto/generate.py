@@ -3,8 +3,6 @@
 `nox -s proto` runs this, and fails if the committed files differ from the result.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from pathlib import Path

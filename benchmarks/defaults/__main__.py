@@ -4,8 +4,6 @@ The two sides run alternately, after a round that does not count. Processor time
 all its threads.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Callable
 from functools import partial

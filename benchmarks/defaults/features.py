@@ -1,7 +1,5 @@
 """Typed events, commands and appends to several streams. Where kurrentdbclient lacks a feature, it gets a loop."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Consumers of a persistent subscription that is 30 ms away. The time includes joining it."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from functools import partial

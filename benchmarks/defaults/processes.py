@@ -1,7 +1,5 @@
 """Whole processes: imports, and our commands beside short scripts on kurrentdbclient."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

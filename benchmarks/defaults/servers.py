@@ -1,7 +1,5 @@
 """The embedded nodes of the comparison, and the events that they hold. Each runs in a process of its own."""
 
-from __future__ import annotations
-
 import json
 import ssl
 import sys

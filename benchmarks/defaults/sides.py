@@ -3,8 +3,6 @@
 A work awaits `result_of` each call. A blocking client never suspends it, so it needs no event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress

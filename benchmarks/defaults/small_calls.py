@@ -1,7 +1,5 @@
 """Single calls: connecting, subscribing, short reads and questions to `Admin`."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from typing import Any

@@ -5,8 +5,6 @@ short turns affect all ways alike. The last argument is ignored: the imported mo
 environment.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import sys

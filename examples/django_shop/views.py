@@ -17,7 +17,7 @@ def order(request: HttpRequest) -> JsonResponse:
     try:
         with blocking.fail_after(5):
             written = conn.append("orders", NewEvent.json("OrderPlaced", {"item": item}))
-    except (TimeoutError, TemporaryError):
+    except TimeoutError, TemporaryError:
         # A client that retries can order twice. To prevent that, use a command with an id, as examples/service does.
         return JsonResponse({"detail": "the order may or may not have been placed"}, status=503)
     return JsonResponse({"number": written.last})

@@ -20,7 +20,7 @@ Packed = Annotated[str, PlainSerializer(len), BeforeValidator(lambda size: "x" *
 
 @dataclass(frozen=True)
 class Link:
-    inner: "Link | None"
+    inner: Link | None
 
 
 @dataclass

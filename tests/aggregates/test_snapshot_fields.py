@@ -43,7 +43,7 @@ def tagged(first, second):
 
 def tree(leaf):
     class Tree(BaseModel):
-        children: list["Tree"] = []
+        children: list[Tree] = []
         value: leaf | None = None
 
     return Tree

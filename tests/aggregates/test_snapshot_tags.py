@@ -3,7 +3,7 @@
 import json
 from collections import deque
 from dataclasses import dataclass, make_dataclass
-from typing import Annotated, Generic, Literal, TypeVar
+from typing import Annotated, Literal
 
 import pytest
 from pydantic import AfterValidator, BaseModel, Discriminator, Field, RootModel, Tag, TypeAdapter, create_model
@@ -16,8 +16,6 @@ from trio_extreme import NewEvent, Snapshots
 
 __all__ = ["version"]
 
-T = TypeVar("T")
-
 
 class New(BaseModel, frozen=True):
     kind: Literal["new"] = "new"
@@ -29,7 +27,7 @@ class Active(BaseModel, frozen=True):
     plan: Literal["free", "paid"] = "free"
 
 
-class Boxed(BaseModel, Generic[T]):
+class Boxed[T](BaseModel):
     kind: Literal["box", "crate"] = "box"
     content: T
 

@@ -221,7 +221,6 @@ def test_nothing_is_configured_at_import():
 def test_dependencies_have_no_upper_bounds():
     project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
     # Only contributors install these extras, so their bounds restrict no user.
-    del project["optional-dependencies"]["test"], project["optional-dependencies"]["check"]
     extras = [requirement for extra in project["optional-dependencies"].values() for requirement in extra]
     for requirement in project["dependencies"] + extras:
         own_extra = requirement.startswith("trio-extreme[")

@@ -118,7 +118,7 @@ class Day:
                     ) as events:
                         async for event in events:
                             await self.handle(events, event)
-            except (Crash, TrioExtremeError):
+            except Crash, TrioExtremeError:
                 await trio.sleep(0.2)
 
     async def handle(self, events, event):

@@ -8,8 +8,6 @@ with some events and with three times as many, and the difference is what they c
 `python -m tests.benchmarks.counting` prints the table of budgets anew.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 import tracemalloc

@@ -44,7 +44,7 @@ def interrupt(function, kind, first, second):
     try:
         sys.setprofile(profile)
         function()
-    except (kind, CheckpointError):
+    except kind, CheckpointError:
         pass
     finally:
         sys.setprofile(None)

@@ -55,7 +55,7 @@ class AlchemyOrders:
             customer: orm.Mapped[int] = orm.mapped_column(ForeignKey("customer.id", **deferred))
             total: orm.Mapped[int] = orm.mapped_column(default=0)
             views: orm.Mapped[int] = orm.mapped_column(default=0)
-            lines: orm.Mapped[list["Line"]] = orm.relationship(cascade="all, delete-orphan", order_by="Line.id")
+            lines: orm.Mapped[list[Line]] = orm.relationship(cascade="all, delete-orphan", order_by="Line.id")
 
         class Line(Base):
             __tablename__ = "line"

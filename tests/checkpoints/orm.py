@@ -26,7 +26,7 @@ class Seen(Base):
 class Order(Base):
     __tablename__ = "orders"
     id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
-    lines: orm.Mapped[list["Line"]] = orm.relationship()
+    lines: orm.Mapped[list[Line]] = orm.relationship()
 
 
 class Line(Base):

@@ -91,7 +91,7 @@ def test_the_stores_of_frameworks_are_rejected(driver, settings, dsn):
     check_driver(driver, settings, dsn, partial(query, dsn))
 
 
-@pytest.mark.slow  # It needs the drivers of tests/examples/requirements.txt.
+@pytest.mark.slow  # It needs the drivers of the dependency group `frameworks`.
 @pytest.mark.parametrize(
     "driver", [Alchemy(BLOCKING, "pysqlite"), Alchemy(AIO, "aiosqlite"), Django()], ids=["plain", "aio", "django"]
 )

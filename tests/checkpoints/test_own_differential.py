@@ -74,7 +74,7 @@ async def run_plain_loop(shop, events):
             db.execute("BEGIN")
             try:
                 await apply(json.loads(event.data), number, write, read)
-            except (KeyError, psycopg.IntegrityError, sqlite3.IntegrityError):
+            except KeyError, psycopg.IntegrityError, sqlite3.IntegrityError:
                 failed.append(number)
                 db.execute("ROLLBACK")
             else:

@@ -1,7 +1,5 @@
 """Helpers for the lines in `calls/`, and the format of their results."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import AsyncIterable

@@ -1,7 +1,5 @@
 """Compares a conversation with a recorded one, by the rules of recordings/README.md."""
 
-from __future__ import annotations
-
 import re
 from base64 import b64decode
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The recorded conversations over HTTP, sent again to an embedded node, and compared by the rules of the README."""
 
-from __future__ import annotations
-
 import json
 import re
 from ast import literal_eval

@@ -1,7 +1,5 @@
 """Loads the recordings of real servers, described in recordings/README.md."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from functools import cached_property

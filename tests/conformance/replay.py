@@ -1,7 +1,5 @@
 """A recorded client's requests, sent again to an embedded node, at the times at which they were sent."""
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left
 from contextlib import asynccontextmanager, suppress

@@ -4,8 +4,6 @@ A line is a call and what it returned or raised, with an arrow between them. Wit
 Indented lines name versions with another result than the line above. Positions and texts of errors are left out.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from datetime import timedelta

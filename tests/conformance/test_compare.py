@@ -1,7 +1,5 @@
 """The comparison detects differences. Otherwise the replays could never fail."""
 
-from __future__ import annotations
-
 import copy
 from base64 import b64decode, b64encode
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A program that appends, subscribes and shares a group, while its cluster loses one master after another."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

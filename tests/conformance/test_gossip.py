@@ -1,7 +1,5 @@
 """Gossip before, during and after a failover, compared with that of a real cluster."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

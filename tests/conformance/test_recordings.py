@@ -1,7 +1,5 @@
 """The recordings of real servers, read by the client's wire, and replayed into the embedded node."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The search for the events of an unanswered append: found, missing or uncertain."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import pytest

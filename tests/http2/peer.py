@@ -42,7 +42,7 @@ class Peer:
                 for event in self.h2.receive_data(data):
                     self._note(event)
                 await self._send(b"")
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
+        except trio.BrokenResourceError, trio.ClosedResourceError:
             pass
         self.is_closed = True
 

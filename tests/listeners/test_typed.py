@@ -45,7 +45,7 @@ class Measured:
 
 @dataclass
 class Unresolved:
-    part: "Missing"  # noqa: F821 - the test is about this
+    part: Missing  # noqa: F821 - the test is about this
 
 
 PLACED = Placed(UUID(int=1), datetime(2024, 5, 6, 7, 8, tzinfo=UTC), Decimal("19.90"))

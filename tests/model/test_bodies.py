@@ -8,7 +8,7 @@ from decimal import Decimal
 from enum import Enum
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple
 
 import pytest
 from pydantic import (
@@ -33,7 +33,6 @@ from typing_extensions import TypedDict
 from trio_extreme import InvalidArgument, NewEvent
 from trio_extreme.testing import recorded
 
-T = TypeVar("T")
 LONG = "1.123456789012345678901234567"
 
 
@@ -59,13 +58,13 @@ class Member(Person):
     card: int
 
 
-class Box(BaseModel, Generic[T]):
+class Box[T](BaseModel):
     item: T
 
 
 class Tree(BaseModel):
     price: Decimal
-    children: list["Tree"] = []
+    children: list[Tree] = []
 
 
 class Cat(BaseModel):

@@ -226,7 +226,7 @@ def check_writing(maker, body, happened):
     maker.seen.clear()
     try:
         TypeAdapter(type(body)).dump_json(body, warnings="error")
-    except (AttributeError, ValueError):
+    except AttributeError, ValueError:
         # pydantic itself cannot write some unions.
         return
     try:

@@ -50,7 +50,7 @@ class Keys(TypedDict):
 @dataclass
 class Tree:
     size: int
-    half: "Tree | None" = field(init=False)
+    half: Tree | None = field(init=False)
     serial: int = field(init=False, default_factory=lambda: next(rates))
 
     def __post_init__(self):
@@ -181,7 +181,7 @@ class Paid:
 
 @dataclass
 class Nested:
-    inner: "Nested" = None
+    inner: Nested = None
     fee: int = field(init=False, default=7)
 
 

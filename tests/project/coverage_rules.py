@@ -1,7 +1,5 @@
 """Check how much of each part of the package the tests cover, by the measurements of `nox -s coverage`."""
 
-from __future__ import annotations
-
 import sys
 from collections import defaultdict
 from pathlib import Path

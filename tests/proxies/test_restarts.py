@@ -137,7 +137,7 @@ class Load:
         with trio.move_on_after(RECOVERY) as waiting:
             await self.conn.append("jobs", job)
             self.written["jobs"].append(job.id)
-            while job.id not in self.received["group"] or any(map(int.__ge__, before, self.progress())):  # noqa: ASYNC110 - many tasks make progress
+            while job.id not in self.received["group"] or any(map(int.__ge__, before, self.progress(), strict=True)):  # noqa: ASYNC110 - many tasks make progress
                 await trio.sleep(0.05)
         assert not waiting.cancelled_caught, (before, self.progress(), job.id in self.received["group"])
 

@@ -36,7 +36,7 @@ async def check_read(conn, stream, *, backwards):
     async with stream.changing():
         try:
             numbers = await read_numbers(reader, [random.randrange(30) for _ in range(random.randrange(3))])
-        except (StreamNotFound, StreamDeleted):
+        except StreamNotFound, StreamDeleted:
             return False
     last = reader.last_number
     assert numbers == sorted(set(numbers), reverse=backwards)

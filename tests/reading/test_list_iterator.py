@@ -79,7 +79,7 @@ async def test_two_tasks_lose_nothing_between_them(together, mock_clock, nursery
                 # At each list both want to go on in the same turn.
                 mock_clock.jump(2 * TURN)
                 got.extend([await anext(items)] if first or together == 1 else await items.next_list())
-        except (trio.BusyResourceError, StopAsyncIteration):
+        except trio.BusyResourceError, StopAsyncIteration:
             pass
 
     got.append(await anext(items))

@@ -3,8 +3,6 @@
 They show that the simulation can find bugs. Each has a seed that finds it, and that finds nothing without it.
 """
 
-from __future__ import annotations
-
 # Importing these registers their bugs.
 from tests.simulation import bugs_groups, bugs_scavenged, bugs_sessions, bugs_subscribing, bugs_writing
 from tests.simulation.planting import BUGS, KINDS, planted

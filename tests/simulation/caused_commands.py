@@ -3,8 +3,6 @@
 Each event names its order and its purpose, so the checks need no event ids. Only days over gRPC have transfers.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
 from contextlib import suppress

@@ -10,8 +10,6 @@ Catch-up consumers received each event once, in order, as it is stored, and miss
 Live consumers may miss only events that could not be read all the time. In a stream, a gap was reported there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import pairwise
 

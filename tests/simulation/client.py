@@ -1,7 +1,5 @@
 """Wraps the library's connection, to record and time every call."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from math import inf

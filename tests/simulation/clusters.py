@@ -8,8 +8,6 @@ At the end of each day, the node of one connection is cut off from the others fo
 Every fourth day has five nodes. The master is then cut off together with the replica that a connection uses.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from functools import partial

@@ -7,8 +7,6 @@ accounts are hard-deleted while a command refuses. caused_commands.py adds trans
 lists what else a day has.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Awaitable, Callable

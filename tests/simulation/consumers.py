@@ -3,8 +3,6 @@
 `checker` judges the records.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple

@@ -73,7 +73,7 @@ class Day(ABC):
                 async with open_engine(engine) as conn:
                     await grant_permissions(conn)
 
-    def run(self) -> "Day":
+    def run(self) -> Day:
         """Play the day. A hang or an exception is recorded as a problem."""
 
         async def main() -> None:

@@ -8,8 +8,6 @@ An order's event needs the row of its customer. One model raises if that row is 
 it gets only the deploys that fail for every event, after which the order of the log must be kept.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections import Counter
 from contextlib import closing

@@ -4,8 +4,6 @@ Rule 1: no threads, no sockets, no wall clock, and no loop over anything ordered
 Rule 2: each kind of choice has a random source of its own, so that a change in one place does not change the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from random import Random

@@ -4,8 +4,6 @@ A commit takes a random time, so that a node is stopped or killed with events th
 deleted at the end, so nothing waits for the real disk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The changes of a day of elections, and the checks against the events that the cluster has stored."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence

@@ -6,8 +6,6 @@ over gRPC add atomic appends, a group on `$all`, the faults of a proxy, or a nod
 short, so that thousands of them can run.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial

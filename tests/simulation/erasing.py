@@ -1,7 +1,5 @@
 """Streams that are hard-deleted while others append to them, for the days of clusters and of a proxy."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Filters, each with a function that says which records match it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -8,8 +8,6 @@ Rule 5: requests that can be repeated are sent first in the next session, in the
 Rule 6: buffers stay within their limits after each chunk.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from math import inf

@@ -6,8 +6,6 @@ Rule 3: an acked event comes again only after a restart of the node, and only if
 Rule 4: an ack names an event that came by the same connection, under the confirmed subscription id.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any

@@ -4,8 +4,6 @@ The group has the default start. Each event that is written once it exists is ha
 parked. Their acks reach the node as long as the connection lives on which the events came.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import suppress

@@ -6,8 +6,6 @@ Rule 2: after all workers have left, their groups have no consumers, although th
 No client can help a join whose connection breaks, or that a proxy resets. Its consumer stays until the calm begins.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from random import Random

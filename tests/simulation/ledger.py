@@ -3,8 +3,6 @@
 Every append and delete of the workloads goes through here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal, TypeAlias

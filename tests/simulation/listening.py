@@ -4,8 +4,6 @@ A dying process stores nothing more, and the next one begins with the stored che
 handled at least once and in order, and in SQLite exactly once.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections import defaultdict
 from collections.abc import Iterator

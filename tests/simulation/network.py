@@ -4,8 +4,6 @@ Each connection is two pipes in memory, bounded as sockets are, with a task for 
 it is a client like any other; the client gets it from its `connect` function.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
@@ -227,7 +225,7 @@ class Direction:
                     await self._deliver(piece)
             await self._travel()
             await trio.aclose_forcefully(self._target)
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
+        except trio.BrokenResourceError, trio.ClosedResourceError:
             pass
 
     async def _travel(self) -> None:

@@ -3,8 +3,6 @@
 `network` asks this module, and carries out the faults.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from copy import copy
 from random import Random

@@ -1,7 +1,5 @@
 """The events that the node really holds, and those that it has scavenged."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from operator import attrgetter

@@ -5,8 +5,6 @@ smallest seeds that find each planted bug and are good without it, and for some 
 written into `seeds`.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from concurrent.futures import ProcessPoolExecutor

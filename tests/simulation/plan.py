@@ -1,7 +1,5 @@
 """The plan of a seed: the server version, the clients' settings, and the rate of faults."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple, TypeVar
 

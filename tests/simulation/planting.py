@@ -1,7 +1,5 @@
 """The list of all planted bugs, and how one is planted."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import TypeAlias

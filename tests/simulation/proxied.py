@@ -9,8 +9,6 @@ quiet, and its subscription must report that it is ahead of the server.
 On half of the days, streams are hard-deleted and the node scavenges.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial
@@ -235,7 +233,7 @@ class _ProxyDay(Day):
             while (  # noqa: ASYNC110 - many tasks make progress
                 job.id not in self._jobs
                 or self._aheads < self.counts["restore"]
-                or any(map(int.__ge__, before, self._progress()))
+                or any(map(int.__ge__, before, self._progress(), strict=True))
             ):
                 await trio.sleep(0.25)
         if waiting.cancelled_caught:

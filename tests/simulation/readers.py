@@ -1,7 +1,5 @@
 """Workloads that read, and compare each answer with the store at once."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from math import inf
 

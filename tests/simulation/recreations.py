@@ -5,8 +5,6 @@ at random, often in that moment. A stream is deleted only when its consumers hav
 event.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from random import Random

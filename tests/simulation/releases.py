@@ -1,7 +1,5 @@
 """The releases of the read model that `versions.py` deploys, and the rows that each of them must have."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass
 from typing import NamedTuple

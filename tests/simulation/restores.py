@@ -4,8 +4,6 @@ An operator rebuilds each listener that reports the restore. At the end, no even
 the read model in SQLite has exactly those events. No listener reports a restore before it, or twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress
 from functools import partial

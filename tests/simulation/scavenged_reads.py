@@ -1,7 +1,5 @@
 """Makes the node leave out events of a scavenged log over gRPC more often, and notes in the trace when it does."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from random import Random

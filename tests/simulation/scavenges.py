@@ -1,7 +1,5 @@
 """Scavenges at any moment, and the watch for appends that would break them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ A seed's day changes with the simulation. So a fixed bug is kept in two ways: as
 `bugs_*`, for which `--pin` finds new seeds.
 """
 
-from __future__ import annotations
-
 DAYS, DAYS_WITH_A_FILE = 5, 2
 """How many of the first seeds are run each time, with a node in memory and with one that has a file."""
 

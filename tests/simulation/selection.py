@@ -4,8 +4,6 @@ Each workload has a random source of its own, also for whether it takes part at 
 the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from random import Random
 from typing import NamedTuple, Protocol

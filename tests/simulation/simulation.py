@@ -28,8 +28,6 @@ A new workload is a class with a `run` method, added in `selection`. It writes t
 ledger knows its events. If that changes the days of the seeds, run `python -m tests.simulation --pin`.
 """
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, asynccontextmanager

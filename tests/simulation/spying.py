@@ -1,7 +1,5 @@
 """Watching the methods of the node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """The check that no command stands still without a word: after two minutes without progress, the log has named it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The rule: work that is pending for two minutes without progress has caused a WAR
 check sees only what users see: their own calls, and the log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path

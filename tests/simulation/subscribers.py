@@ -1,7 +1,5 @@
 """The kinds of consumers: of everything, of filtered events, and of new events."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import trio

@@ -4,8 +4,6 @@ Two runs are the same if their traces are. Lines are formatted only when they ar
 good.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 The ledger treats each as one append. None of its events may appear before the commit was requested.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, suppress
 from typing import NamedTuple

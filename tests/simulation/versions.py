@@ -9,8 +9,6 @@ Rule 3: every replica starts, and `versions drop` drops no version that one runs
 PostgreSQL needs the real clock, so a seed fixes the plan, but not the timing.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 from uuid import uuid4

@@ -1,7 +1,5 @@
 """The base of all workloads: their connection, pauses, cancellations and events."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress

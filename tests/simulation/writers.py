@@ -1,7 +1,5 @@
 """Workloads that change streams. Each uses one stream, and ends by itself."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import trio

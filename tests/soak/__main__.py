@@ -3,8 +3,6 @@
 Exits with 1 if anything was lost, doubled, out of order, strange or leaked.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import logging

@@ -1,7 +1,5 @@
 """Counts what a process holds: tasks, descriptors, objects and memory."""
 
-from __future__ import annotations
-
 import gc
 import re
 import sys

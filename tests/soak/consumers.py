@@ -3,8 +3,6 @@
 Each way of reading gets a subscription and `take`, which records an event, so it works for streams and for the log.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence

@@ -4,9 +4,8 @@ It ignores an unsubscribe, as if all events had been sent before. After each `BL
 `pace`, and sometimes a heartbeat. It prints its port, and its measurements when everything is pushed and answered.
 """
 
-from __future__ import annotations
-
 import sys
+from contextlib import suppress
 from functools import partial
 from math import ceil
 
@@ -144,10 +143,8 @@ class Session:
 async def _serve(events: int) -> None:
     async def serve(stream: trio.SocketStream) -> None:
         async with stream:
-            try:
+            with suppress(trio.BrokenResourceError):
                 await Session(stream, events).serve()
-            except* trio.BrokenResourceError:
-                pass
 
     async with trio.open_nursery() as nursery:
         (listener,) = await nursery.start(partial(trio.serve_tcp, serve, 0, host="127.0.0.1"))

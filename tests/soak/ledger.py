@@ -4,8 +4,6 @@ An event is known by one number, its `code`, which is also its id. Codes are kep
 that hours of them neither hide the growth of the process nor keep the garbage collector busy.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence

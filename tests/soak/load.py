@@ -1,7 +1,5 @@
 """The writers and consumers of a soak, on two connections."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial

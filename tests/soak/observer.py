@@ -1,7 +1,5 @@
 """Observers of a connection: round trips, changes, and buffered events."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import trio

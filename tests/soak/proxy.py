@@ -1,7 +1,5 @@
 """A TCP proxy that cuts, resets and stalls connections, drops their data, and splits it, in both directions."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import struct

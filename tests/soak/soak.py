@@ -1,7 +1,5 @@
 """A soak: a client under load while its node and the network break, and the results."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """Writers of all kinds, which record the result of every event."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from enum import Enum, auto

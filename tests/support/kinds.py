@@ -1,7 +1,5 @@
 """One of each kind of request, and how it may be repeated if no answer came."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """A scripted server with a log, with or without support for filters."""
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A request is answered when it is sent, or kept until the test answers it. So a t
 clock stands still until every task waits.
 """
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 from functools import partial
 from math import inf

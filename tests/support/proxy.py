@@ -93,7 +93,7 @@ class Frontend(Http2Connection):
         with suppress(RequestReset):
             try:
                 upstream = await self._open_upstream(request.headers)
-            except (OSError, RequestReset):
+            except OSError, RequestReset:
                 call.refusal = 502
             else:
                 await call.run(upstream)

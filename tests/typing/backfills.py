@@ -3,8 +3,6 @@
 Each `type: ignore` is a mistake that must be found: strict settings report an ignore that is not needed.
 """
 
-from __future__ import annotations
-
 from typing import assert_type
 
 from trio_extreme import Event, Listener, Position, PostgresTransaction, aio, blocking

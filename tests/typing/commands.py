@@ -1,7 +1,5 @@
 """A user's program with commands: it is type-checked, and never run. Each ignored error must be there."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import assert_type
 

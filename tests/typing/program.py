@@ -4,8 +4,6 @@ Each `assert_type` is a promise to those who type-check theirs. The program uses
 too, so that it can be checked beside those stubs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any, assert_type

@@ -1,7 +1,5 @@
 """A user's calls of `execute`, in all three APIs: they are type-checked, with strict settings, and never run."""
 
-from __future__ import annotations
-
 from typing import assert_type
 
 from google.protobuf.message import Message

@@ -3,8 +3,6 @@
 Each `type: ignore` is a mistake that must be found: strict settings report an ignore that is not needed.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any, assert_type
 

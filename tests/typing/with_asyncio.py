@@ -3,8 +3,6 @@
 Each `type: ignore` is a mistake that must be found: strict settings report an ignore that is not needed.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Each `type: ignore` is a mistake that must be found: strict settings report an ignore that is not needed.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator
 from typing import TypedDict, assert_type
 
@@ -34,7 +32,7 @@ async def without_state(app: FastAPI) -> AsyncIterator[None]:  # noqa: ASYNC900 
 
 
 @aio.lifespan
-async def with_state(_app: Starlette) -> AsyncGenerator[State, None]:  # noqa: ASYNC900 - a context manager
+async def with_state(_app: Starlette) -> AsyncGenerator[State]:  # noqa: ASYNC900 - a context manager
     async with conn, aio.run_listeners(listener) as running:
         yield {"running": running}  # noqa: ASYNC119 - a context manager
 

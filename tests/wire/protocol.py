@@ -1,7 +1,5 @@
 """Parses protocol.txt, the servers' definitions that ours are compared with."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ A group that is live has them all there. For one that is behind, `last_known` is
 appended, however far back the group reads. So the count starts at its checkpoint.
 """
 
-from __future__ import annotations
-
 from typing import Literal, NamedTuple
 
 from trio_extreme.model.groups import GroupDetails

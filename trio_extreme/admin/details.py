@@ -1,7 +1,5 @@
 """Users and projections, as `Admin` returns them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 

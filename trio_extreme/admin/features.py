@@ -3,8 +3,6 @@
 A check that gets no answer fails: it never assumes that the server is new enough.
 """
 
-from __future__ import annotations
-
 from trio_extreme.admin.answers import read_version
 from trio_extreme.admin.grpc import Grpc, NotOverGrpc
 from trio_extreme.admin.http import Web

@@ -1,11 +1,9 @@
 """The operations of an `Admin`: each has a form for HTTP and one for gRPC."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import trio
 
@@ -14,14 +12,12 @@ from trio_extreme.admin.http import Web
 from trio_extreme.admin.requests import AdminRequest
 from trio_extreme.net.nursery import open_plain_nursery
 
-T = TypeVar("T")
-
 _SILENCE = 1.0
 """Seconds without an answer after which a read checks whether it will ever get one."""
 
 
 @dataclass(frozen=True, repr=False)
-class Operation(Generic[T]):
+class Operation[T]:
     """One read or one change. Both functions have the same result and the same errors."""
 
     request: AdminRequest

@@ -3,13 +3,10 @@
 Errors show only the beginning of a server's text, without secrets.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from enum import Enum, auto
-from typing import TypeAlias
 from urllib.parse import quote
 
 from trio_extreme.admin.details import UnnamedGroup
@@ -30,7 +27,7 @@ from trio_extreme.errors import (
 from trio_extreme.model.secrets import Secret, clears_locals, reveal
 from trio_extreme.model.values import Credentials, utf8_size
 
-Password: TypeAlias = str | Secret[str]
+type Password = str | Secret[str]
 """A public argument after `hide`. It is always a `Secret`, but keeps its declared type."""
 
 _SHOWN = 200

@@ -5,11 +5,8 @@ Rule 2: a restart is sent again only if the server has rejected it.
 Rule 3: all steps share one `operation_timeout`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from http import HTTPStatus
-from typing import TypeVar
 
 import trio
 
@@ -35,8 +32,6 @@ from trio_extreme.model.groups import GroupSummary
 from trio_extreme.model.values import Credentials
 from trio_extreme.net.waits import waiting_for
 from trio_extreme.operations.base import Feature
-
-T = TypeVar("T")
 
 _PAUSE = 0.2
 """Seconds before each poll. An immediate poll could still show the state from before the restart."""
@@ -108,7 +103,7 @@ def _wrong_state(call: Call) -> NotReady:
     return call.mark_temporary(NotReady(f"{call.action}: {reason}"))
 
 
-async def _run(
+async def _run[T](
     sender: Sender,
     credentials: Credentials | None,
     restart: Operation[None],
@@ -143,7 +138,7 @@ async def _run(
     )
 
 
-async def _poll(sender: Sender, credentials: Credentials | None, listing: Operation[T], end: float) -> T:
+async def _poll[T](sender: Sender, credentials: Credentials | None, listing: Operation[T], end: float) -> T:
     limit = _FIRST_LIMIT
     while True:
         with trio.move_on_after(limit):

@@ -1,7 +1,5 @@
 """Stops the scavenge of one node, for `trio-extreme scavenge`. The request is never redirected to the leader."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from http import HTTPStatus

@@ -7,11 +7,9 @@ Rule 3: a connection is lent for `LIFETIME` only, so that reads follow a change 
 Rule 4: a connection has no user. Each request carries its own credentials.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Hashable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -22,7 +20,7 @@ from trio_extreme.net.nursery import open_plain_nursery
 if TYPE_CHECKING:
     from trio_extreme.grpc.channel import Channel
 
-OpenChannel: TypeAlias = Callable[[], AbstractAsyncContextManager["Channel"]]
+type OpenChannel = Callable[[], AbstractAsyncContextManager["Channel"]]
 
 LIFETIME = 30.0
 """Seconds. Proxies and firewalls usually keep an idle connection for a minute or more."""

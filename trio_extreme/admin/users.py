@@ -1,7 +1,5 @@
 """The operations on users. Creating one checks its arguments."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace

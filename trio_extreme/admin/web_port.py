@@ -4,8 +4,6 @@ The gossip names the TCP ports of a server's nodes. A single node up to 5.0 neve
 only with the default TCP port.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from http import HTTPStatus

@@ -7,12 +7,9 @@ An atomic append must have events. So a decision without any is confirmed stream
 only grow, so all were current when the first was confirmed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 
 import trio
 
@@ -24,8 +21,6 @@ from trio_extreme.model.events import NewEvent
 from trio_extreme.model.values import Position, as_str
 from trio_extreme.operations.atomic import CHECKS
 from trio_extreme.operations.filtering import CheckFilterSupport
-
-T = TypeVar("T")
 
 RESENDS = 2
 """How often an append is sent again after the connection has given up on its answer."""
@@ -82,7 +77,7 @@ async def append_at(
     return results if isinstance(results, Conflict) else results[-1].position
 
 
-async def _send(conn: Connection, numbers: Mapping[str, int], append: Callable[[], Awaitable[T]]) -> T | Conflict:
+async def _send[T](conn: Connection, numbers: Mapping[str, int], append: Callable[[], Awaitable[T]]) -> T | Conflict:
     deadline = trio.current_time() + settings_of(conn).operation_timeout
     try:
         return await append()

@@ -4,8 +4,6 @@ A decision on a state that lacks the leader's events would only be refused again
 conflict, although nobody else writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from random import uniform
@@ -106,7 +104,7 @@ class Conflicts:
     async def _is_current(self, history: History[Any, Any]) -> bool:
         try:
             return await confirm(self._conn, {history.stream: history.number}) is None
-        except (OutcomeUnknown, AccessDenied):
+        except OutcomeUnknown, AccessDenied:
             return False
 
     def _lag_error(self, history: History[Any, Any], last: int | None) -> OperationTimedOut:

@@ -4,8 +4,6 @@ The result is the same. Everything else is left to `deepcopy`, which shares the 
 two places is still one in the copy.
 """
 
-from __future__ import annotations
-
 from copy import deepcopy
 from dataclasses import is_dataclass
 from datetime import date, datetime, time, timedelta

@@ -1,7 +1,5 @@
 """The soft deletions that an `Aggregates` has confirmed, so that it waits only once for each."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 _MOST_STREAMS = 1000

@@ -9,8 +9,6 @@ success, or gives no answer until the first is committed. A replica that gets th
 instead. And since a decision rests on one history, an id shows a cache whether a restored stream still has that one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from hashlib import sha256
 from random import SystemRandom

@@ -4,8 +4,6 @@ A call's `operation_timeout` begins only with its turn, because a queue behind a
 the time that it has waited for an absent server counts, or else the timeouts of a queue would add up.
 """
 
-from __future__ import annotations
-
 import trio
 
 from trio_extreme.aggregates.turns import Outage, Step, Turn

@@ -3,8 +3,6 @@
 A function may take as long as it likes, so there is no deadline. A queue that moves is never reported.
 """
 
-from __future__ import annotations
-
 import logging
 from contextvars import Context
 

@@ -6,8 +6,6 @@ The result is stored, and compared by later releases. It must not depend on the 
 fields or of a union's members.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from trio_extreme.model.typed.shapes import Choice, Field, Record, Shape

@@ -3,8 +3,6 @@
 The count is a lower bound, so it rejects no state that fits. Its work is limited by the size that it checks for.
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterable
 from itertools import chain

@@ -7,8 +7,6 @@ The marks are stored as a string with one digit for each tag in the state: 1 if 
 process and every later release must therefore visit the tags in the same order.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator, Mapping
 from dataclasses import fields, is_dataclass

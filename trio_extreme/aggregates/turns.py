@@ -8,8 +8,6 @@ Rule 3: a function waits for the commands that it calls in its own task. So such
 leads back to it. Whether a function waits for another task is not known.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager

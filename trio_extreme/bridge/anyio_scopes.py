@@ -7,8 +7,6 @@ A wait must see its first cancellation. It is shielded only after the second, so
 asyncio never runs code of anyio.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Awaitable
 

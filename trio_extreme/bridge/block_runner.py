@@ -9,8 +9,6 @@ Rule 2: calls that wait for the block to open continue in the order in which the
 Rule 3: no call outlives the block for long. Calls get a moment to fail by themselves, and are then cancelled.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from contextvars import Context

@@ -3,8 +3,6 @@
 The scopes around a call are in a context variable, so requests that take turns in one thread do not share them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar

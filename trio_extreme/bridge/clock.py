@@ -3,8 +3,6 @@
 Otherwise their timeouts and retries would stop.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from functools import partial

@@ -8,8 +8,6 @@ are kept, and docstrings are reworded for the API, as from `async with` to `with
 the stubs match the classes.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Callable, Iterator

@@ -8,8 +8,6 @@ Rule 1: after it is closed, only a new `with` or `async with` block opens the co
 Rule 2: an open connection that is garbage collected is closed, with a `ResourceWarning`.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import warnings

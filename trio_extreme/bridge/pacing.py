@@ -8,8 +8,6 @@ A turn costs two changes of threads, even if Trio has nothing to do. So turns be
 during a batch that a handler works through on the loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextvars import Context

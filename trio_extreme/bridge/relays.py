@@ -10,8 +10,6 @@ code.
 Rule 2: a user's context manager that was entered is also left, even after a cancellation.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from contextvars import Context, copy_context

@@ -5,8 +5,6 @@
 connection. The database is closed however the test's block ends.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
 from functools import partial

@@ -10,8 +10,6 @@ Rule 2: the block ends only after all jobs have ended, even if it is cancelled o
 
 # ruff: noqa: SLF001 - the other half of `RunningListeners`, and of the wrappers
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
@@ -65,7 +63,7 @@ async def run_on_asyncio(
     async def host(job: _Job) -> None:
         try:
             await AsyncioCall(runner, job).wait()
-        except (asyncio.CancelledError, GeneratorExit, KeyboardInterrupt, SystemExit):
+        except asyncio.CancelledError, GeneratorExit, KeyboardInterrupt, SystemExit:
             raise
         except BaseException as failure:  # noqa: ASYNC103, BLE001 - of a handler, or the connection is not open
             running._fail(failure)

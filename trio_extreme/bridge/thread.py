@@ -8,8 +8,6 @@ Rule 4: posting takes no lock, because a signal handler may post, or raise in th
 and then reads the state, and the thread first changes the state and then reads the queue. So one sees the other.
 """
 
-from __future__ import annotations
-
 import atexit
 import logging
 import os

@@ -7,8 +7,6 @@ Rule 1: each call of a user's function gets its own `db`, and its own copy of th
 Rule 2: after a function has swallowed a cancellation, no further function is called.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterable
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Waking must take no lock, because a signal handler that raises could leave the lock held. That rules out Trio's token.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """An event as the page shows it."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 from uuid import UUID
@@ -70,7 +68,7 @@ def find_id(event: RecordedEvent, name: str) -> str | None:
         return None
     try:
         value = parse_object(event.metadata).get(f"${name}")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return str(value) if type(value) in (str, int, float) and value != "" else None
 

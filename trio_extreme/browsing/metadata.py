@@ -1,7 +1,5 @@
 """The metadata of a stream as the page shows it: its limits, and who has each right."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -5,8 +5,6 @@ needs a `Host` that only a local address has, which stops names that lead here (
 The headers of each answer forbid other sites to embed it, and the page to load anything else.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable
 from importlib.resources import files

@@ -1,7 +1,5 @@
 """Projections as the page shows them: status, lag, query and state."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The values in the query of a request. People type them, so each error says what is wanted."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

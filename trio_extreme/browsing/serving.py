@@ -1,7 +1,5 @@
 """The page on a local port of its own."""
 
-from __future__ import annotations
-
 from functools import partial
 from hmac import compare_digest
 from os import urandom

@@ -1,7 +1,5 @@
 """What a stream has, and why it lacks an event. The log cannot tell, because it keeps deleted and truncated events."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import Any

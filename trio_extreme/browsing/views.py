@@ -12,8 +12,6 @@ The lists of streams and groups make no request for each row, since that would t
 for such details row by row, with `size` and `backlog`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -143,7 +141,7 @@ class Views:
 
         try:
             walk = await _walk(reader, until, query.get("mark"), visit)
-        except (StreamNotFound, StreamDeleted):
+        except StreamNotFound, StreamDeleted:
             walk = _Walk(is_stale=until is not None)
         # No event is older than number 0.
         answer = _progress(walk, walk.last or None, walk.last or 0) | {"events": found}

@@ -7,8 +7,6 @@ Rule 1: tasks get the lock in the order in which they asked for it.
 Rule 2: a task leaves its queue before it ends. So the run of each queued task can be reached while `_guard` is held.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections import deque

@@ -1,7 +1,5 @@
 """Checkpoints in a JSON file."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil
@@ -14,7 +12,7 @@ import trio
 from trio_extreme.checkpoints.base import Checkpoints
 from trio_extreme.checkpoints.cross_run_lock import lock_across_runs
 from trio_extreme.checkpoints.file_lock import FileLock
-from trio_extreme.checkpoints.threads import RunSync, T, Ts, run_blocking
+from trio_extreme.checkpoints.threads import RunSync, run_blocking
 from trio_extreme.errors import CheckpointError
 from trio_extreme.model.json_errors import line_of
 from trio_extreme.net.cleanup import defers_ctrl_c
@@ -128,7 +126,7 @@ class FileCheckpoints(Checkpoints):
             await self._access("written", self._replace, content)
             self._content = content
 
-    async def _access(self, verb: str, access: Callable[[*Ts], T], *args: *Ts) -> T:
+    async def _access[*Ts, T](self, verb: str, access: Callable[[*Ts], T], *args: *Ts) -> T:
         """Read or write the file. Retry if another program has it open for a moment."""
         deadline = trio.current_time() + _LOCK_TIMEOUT
         while True:
@@ -153,7 +151,7 @@ class FileCheckpoints(Checkpoints):
                 f"{self._path} is damaged, or not a file of checkpoints: {error.msg} in line {line_of(error)}; repair "
                 "it, or name another file"
             ) from None
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             texts = None
         if not isinstance(texts, dict) or not all(isinstance(text, str) for text in texts.values()):
             raise CheckpointError(

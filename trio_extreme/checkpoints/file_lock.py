@@ -1,7 +1,5 @@
 """A lock on a file, which the operating system releases when its process ends."""
 
-from __future__ import annotations
-
 import sqlite3
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The checkpoint is under the listener's own name, and so is that of partition 0. 
 `NAME:partition:1` and so on. `translate` keeps its marker under `NAME:moved`.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -1,16 +1,11 @@
 """The interface of stores that commit a handler's changes together with the checkpoint."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Generic, TypeVar
 
 from trio_extreme.checkpoints.base import CheckpointMoved, Checkpoints, DatabaseUnavailable
 from trio_extreme.errors import CheckpointError
-
-Db = TypeVar("Db")
 
 
 class RollBack(Exception):
@@ -36,7 +31,7 @@ class StalePlan(DatabaseUnavailable):
     """A prepared statement may be outdated. The transaction can be retried at once, and then gets new ones."""
 
 
-class TransactionalCheckpoints(Checkpoints, Generic[Db]):
+class TransactionalCheckpoints[Db](Checkpoints):
     """The base class of stores that keep the checkpoint in the database that the handler writes to.
 
     The handler is called as `handle(event, db)`, and each event is applied exactly once.

@@ -7,8 +7,6 @@ be ahead of it. For a projection's link, the origin follows the number, as in `;
 The upgrade steps remove the witness with SQL, so it must keep to the characters `0-9a-f:/=CP-`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple

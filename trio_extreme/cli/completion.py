@@ -1,7 +1,5 @@
 """`trio-extreme completion`: print the script with which a shell completes our commands."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import click

@@ -1,7 +1,5 @@
 """`trio-extreme demo`: append commits as events, follow them while the node restarts, and check every byte."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """`trio-extreme gossip`: show what each node of a cluster says about the others."""
 
-from __future__ import annotations
-
 from random import Random
 
 import click

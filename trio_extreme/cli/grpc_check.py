@@ -1,7 +1,5 @@
 """The step of `doctor` that finds out who answers on a gRPC port: the server, a proxy, or something without HTTP/2."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import trio

@@ -4,8 +4,6 @@ Rule 1: a listener on the search path always wins, because that is how a user se
 Rule 2: only a listing goes to a version by itself. During a deploy, a change could reach the wrong version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

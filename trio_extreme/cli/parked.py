@@ -1,7 +1,5 @@
 """`trio-extreme parked`: show what a listener has parked, and let it handle some of it again."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from contextlib import suppress

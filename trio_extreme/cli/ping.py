@@ -1,7 +1,5 @@
 """`trio-extreme ping`: measure how fast the server answers."""
 
-from __future__ import annotations
-
 import click
 import trio
 

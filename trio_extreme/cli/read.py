@@ -1,7 +1,5 @@
 """`trio-extreme read`: print the events of a stream, and end."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

@@ -1,7 +1,5 @@
 """`trio-extreme report`: list the streams with their number of events and size."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass

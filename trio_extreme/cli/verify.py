@@ -1,7 +1,5 @@
 """`trio-extreme verify`: find out without a server whether a backup is whole."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import click

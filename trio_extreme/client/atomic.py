@@ -1,7 +1,5 @@
 """Checks and carries out an atomic append, and reads from its streams what the server's answer leaves open."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 

@@ -1,8 +1,6 @@
 """`Connection.execute`, which sends each message as it is, except an append that could damage the server."""
 
-from __future__ import annotations
-
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from google.protobuf.message import Message
 
@@ -16,17 +14,15 @@ from trio_extreme.wire import schema
 
 _Result = schema.OperationResult
 
-Reply_co = TypeVar("Reply_co", covariant=True)
 
-
-class Request(Protocol[Reply_co]):
+class Request[Reply](Protocol):
     """A request message, with the type of its reply. The method exists only for type checkers, in `wire/schema.pyi`.
 
     An overload of `execute` for each request would not work. Without the package types-protobuf, mypy does not know the
     base class of the messages, and lets every message match the first overload.
     """
 
-    def _reply_type(self) -> Reply_co: ...
+    def _reply_type(self) -> Reply: ...
 
 
 async def execute(requests: RequestManager, raw: Raw, credentials: Credentials | None) -> Message:

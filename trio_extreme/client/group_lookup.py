@@ -4,8 +4,6 @@ No one way works for all servers and users, so these are tried in turn: a gRPC c
 stores all groups, and the group's page in the web interface.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from http import HTTPStatus

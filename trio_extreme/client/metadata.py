@@ -7,11 +7,9 @@ Rule 2: a write expects the version that was read. After a conflict the change w
 Rule 3: no write checks a read that ends the call. If an election may be going on, the leader confirms that read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 import trio
 
@@ -33,8 +31,6 @@ from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS, Credentials
 from trio_extreme.operations.base import Operation
 from trio_extreme.operations.metadata import ReadDefaultAcl, ReadMetadata, SetDefaultAcl, SetMetadata
 from trio_extreme.operations.writing import Append
-
-D = TypeVar("D", StreamMetadata, DefaultAcl)
 
 _FIRST_DELAY = 0.01
 _LONGEST_DELAY = 0.5
@@ -104,7 +100,7 @@ async def update_metadata(
     return metadata if written is None else metadata.replace(version=written.last)
 
 
-class _Change(Generic[D]):
+class _Change[D: (StreamMetadata, DefaultAcl)]:
     """One call. `read` and `write` make the operations for the document of the stream `owner`."""
 
     def __init__(
@@ -181,8 +177,8 @@ class _Change(Generic[D]):
             await trio.sleep(seconds)
 
 
-def _leads_to_write(revise: Callable[[D], D | None], stored: D) -> bool:
+def _leads_to_write[D: (StreamMetadata, DefaultAcl)](revise: Callable[[D], D | None], stored: D) -> bool:
     try:
         return revise(stored) is not None
-    except (InvalidArgument, MetadataUnreadable, WrongExpectedVersion):
+    except InvalidArgument, MetadataUnreadable, WrongExpectedVersion:
         return False

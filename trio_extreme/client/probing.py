@@ -1,7 +1,5 @@
 """Finding the end of a stream whose events cannot be read."""
 
-from __future__ import annotations
-
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import WrongExpectedVersion
 from trio_extreme.operations.writing import TOO_HIGH

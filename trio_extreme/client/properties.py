@@ -3,8 +3,6 @@
 Properties are a JSON object whose numbers are doubles. Metadata that would come back with other values is refused.
 """
 
-from __future__ import annotations
-
 import json
 from decimal import Decimal
 from typing import Any
@@ -46,7 +44,7 @@ def _parse(metadata: bytes) -> dict[str, Any]:
         return {}
     try:
         values = json.loads(metadata.decode(), parse_float=Decimal, parse_constant=Decimal, object_pairs_hook=_unique)
-    except (ValueError, ArithmeticError, RecursionError):
+    except ValueError, ArithmeticError, RecursionError:
         values = None
     if not isinstance(values, dict):
         raise _CannotTravel("is not a JSON object in UTF-8")

@@ -3,8 +3,6 @@
 The result must never be after an event that is new enough, or after one that is written during the search.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import datetime
 

@@ -7,8 +7,6 @@ gives an event the same number, even if it continues on another machine or runs 
 On the way back, the records of the first copy apply the other way round.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 The run continues after such a notice, so that it does all that it can. The commands then exit with code 1.
 """
 
-from __future__ import annotations
-
 AS_ADMIN = "repeat this as a member of $admins"
 
 

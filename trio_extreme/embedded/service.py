@@ -4,8 +4,6 @@ Requests are answered at once and in order, except the changes in `Client.unchec
 real servers answer out of order.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

@@ -8,8 +8,6 @@ they can have, or down to events that are much older than the append. One such e
 explicit transaction have the time when they were written, not committed, so newer events can have lower numbers.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from math import inf

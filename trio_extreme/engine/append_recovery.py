@@ -7,8 +7,6 @@ answer an append without events. By then it has committed or dropped all that ea
 up to which number the search must see.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from functools import partial
 from math import inf

@@ -5,8 +5,6 @@ Rule 2: the reads and subscriptions of a check are marked, so that the embedded 
 program's requests. Servers ignore the mark.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,10 +1,8 @@
 """Appends that a session sends together, once, for `append_many`."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from typing import Protocol, TypeAlias
+from typing import Protocol
 from uuid import UUID
 
 from trio_extreme.engine.codec import Codec, EncodedCredentials
@@ -15,10 +13,10 @@ from trio_extreme.model.values import WriteResult
 from trio_extreme.operations.base import RetryLater
 from trio_extreme.operations.writing import Append
 
-Arguments: TypeAlias = tuple[str, Sequence[NewEvent], int]
+type Arguments = tuple[str, Sequence[NewEvent], int]
 """The stream, the events and the expected version of an append, all checked."""
 
-Outcome: TypeAlias = WriteResult | TrioExtremeError
+type Outcome = WriteResult | TrioExtremeError
 """`OutcomeUnknown` means that the append is in doubt, and any other error that it was not written."""
 
 

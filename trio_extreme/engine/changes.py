@@ -1,7 +1,5 @@
 """The connection's changes of state, for `conn.changes()` and the log."""
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 

@@ -1,11 +1,9 @@
 """The half of a transport that needs no connection: how requests are encoded, and what answers mean."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from trio_extreme.errors import ProtocolError
 from trio_extreme.model.events import Positioned
@@ -13,13 +11,10 @@ from trio_extreme.model.values import Credentials
 from trio_extreme.operations.base import Operation
 from trio_extreme.operations.persistent import GroupColumns
 
-T = TypeVar("T")
-V = TypeVar("V")
-
-Encoder: TypeAlias = Callable[[Any], tuple[int, bytes]]
+type Encoder = Callable[[Any], tuple[int, bytes]]
 """Returns the transport's code for the kind of a request, and its bytes. Raises if the protocol cannot express it."""
 
-Answer: TypeAlias = tuple[Any, Any]
+type Answer = tuple[Any, Any]
 """An answer as a session delivers it. Only its codec looks inside."""
 
 
@@ -42,7 +37,7 @@ class EncodedCredentials:
 ANONYMOUS = EncodedCredentials("", b"")
 
 
-class ByOperation(dict[type, V]):
+class ByOperation[V](dict[type, V]):
     """A table by the class of an operation. A class without an entry has that of its nearest base class."""
 
     def __missing__(self, kind: type) -> V:
@@ -62,7 +57,7 @@ class Codec(ABC):
         """Return the bytes that go with each request of this user."""
 
     @abstractmethod
-    def decide(self, operation: Operation[T], command: int, answer: Answer) -> T:
+    def decide[T](self, operation: Operation[T], command: int, answer: Answer) -> T:
         """Return the value of an answer to the request that was encoded with this `command`.
 
         Raises a `ServerError` for a refusal, `RetryLater`, or `ProtocolError` for garbage.

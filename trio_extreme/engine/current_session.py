@@ -8,11 +8,9 @@ writes instead.
 No new request is sent in a session that has ended or is being left. The request waits, and the next session sends it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from random import Random
-from typing import Any, TypeVarTuple
+from typing import Any
 
 import trio
 
@@ -25,8 +23,6 @@ from trio_extreme.engine.transport import Transport
 from trio_extreme.errors import NotMaster, ProtocolError, TrioExtremeError
 from trio_extreme.operations.base import Operation
 from trio_extreme.operations.reading import ReadOne, ReadPage
-
-Ts = TypeVarTuple("Ts")
 
 _READS = (ReadOne, ReadPage)
 
@@ -115,7 +111,7 @@ class CurrentSession:
         """True if the server may be electing a leader: it is a cluster, or something has happened to it before."""
         return self._nodes.is_cluster or self.servers > 1
 
-    def begin(self, function: Callable[[*Ts], Awaitable[Any]], *args: *Ts) -> None:
+    def begin[*Ts](self, function: Callable[[*Ts], Awaitable[Any]], *args: *Ts) -> None:
         """Start a task that ends with the session. There must be one."""
         # The nursery of an ended session may be closed already.
         assert self.session is not None

@@ -1,7 +1,5 @@
 """The errors that only the engine and its readers see, and the copying of an error that several callers share."""
 
-from __future__ import annotations
-
 from copy import copy
 
 from trio_extreme.errors import ConnectionLost, OperationTimedOut, TrioExtremeError

@@ -3,8 +3,6 @@
 The next session, or the next server behind a proxy, may have another version.
 """
 
-from __future__ import annotations
-
 import logging
 
 import trio

@@ -1,7 +1,5 @@
 """The members that gossip lists for a cluster, and the choice of the one to connect to."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Sequence
 from random import Random

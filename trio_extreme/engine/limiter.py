@@ -1,7 +1,5 @@
 """The limit on how many requests a connection has at once."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from math import inf
 from typing import Protocol

@@ -3,8 +3,6 @@
 The seeds are asked each time, one after another in random order, until one knows a live leader.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Sequence

@@ -11,11 +11,9 @@ Rule 4: an atomic append belongs to the queue of one stream, and is held in thos
 outcome. It is sent when it is the next in all of them. It joins them all at once, so two never wait for each other.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from operator import attrgetter
-from typing import Any, TypeAlias
+from typing import Any
 
 import trio
 
@@ -24,7 +22,7 @@ from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.engine.pending import UNCERTAIN, WAITING, PendingRequest
 from trio_extreme.engine.write_order import WriteOrder
 
-Change: TypeAlias = PendingRequest[Any]
+type Change = PendingRequest[Any]
 
 MAX_IDLE = 1024
 """How many streams without a change are remembered for their last number."""

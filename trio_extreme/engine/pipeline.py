@@ -8,8 +8,6 @@ If the server keeps the order only within a stream, an append also goes alone if
 unless `keep_order` is False.
 """
 
-from __future__ import annotations
-
 import logging
 from bisect import bisect_right
 from collections import deque

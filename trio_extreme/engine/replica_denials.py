@@ -10,8 +10,6 @@ Rule 3: if a live leader cannot be asked, its previous answer counts. Without on
 Otherwise no real denial would ever reach a program that can only reach the replica.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
 from typing import TYPE_CHECKING, Any, NamedTuple

@@ -4,8 +4,6 @@ The settings' own address is not enough to decide that. A node on this machine c
 request with its own credentials is sent again in the next session.
 """
 
-from __future__ import annotations
-
 from trio_extreme.model.cleartext import refuse_cleartext
 from trio_extreme.model.settings import Settings, seeds_of, web_tls_of
 from trio_extreme.net.transport import Connect

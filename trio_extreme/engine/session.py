@@ -7,8 +7,6 @@ the moment the writer takes it, and one that was abandoned before is never sent.
 Rule 3: errors that are to be expected are not raised here: the session ends, and `cause` says why.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from abc import ABC, abstractmethod

@@ -7,8 +7,6 @@ Rule 1: only a refusal that missing events would explain is doubted, so that an 
 Rule 2: the node gets one attempt to commit an empty append. A second one might reach its successor.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import trio

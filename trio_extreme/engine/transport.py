@@ -4,8 +4,6 @@ A transport is a `Codec`, and opens a `Session` on each connection. It retries n
 keeps no deadline and chooses no node: those promises are the engine's, and so are the same for every protocol.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """Finds out, once for each session and user, whether the server carries out appends in the order they were sent."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from enum import Enum
 from functools import partial
@@ -96,7 +94,7 @@ class WriteOrder:
                 is_kept = session is not None and await is_privileged(
                     partial(session.ask, credentials=credentials), credentials.login
                 )
-        except (RetryLater, trio.TooSlowError):
+        except RetryLater, trio.TooSlowError:
             # The next append that has to wait asks again.
             self._is_kept.pop(credentials, None)
         except TrioExtremeError:

@@ -8,8 +8,6 @@ it in the next call. The engine sends all of them again in their order.
 Rule 4: a call that can write nothing for `attempt_timeout` is reset. Behind a proxy, heartbeats do not notice that.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """An atomic append over gRPC: AppendRecords, which names every conflict, or AppendSession on older servers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from google.protobuf.message import Message

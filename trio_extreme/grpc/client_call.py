@@ -6,8 +6,6 @@ Rule 2: the peer may send one window beyond the message that the owner waits for
 Rule 3: a call ends once: with status OK, `CallNotProcessed`, `CallFailed` or `CallCut`. Earlier messages are kept.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Protocol

@@ -5,8 +5,6 @@ those it has are acked or nacked, and joins the group again. The group sends the
 with a retry count that is higher by 1, and the user sees each of them once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial

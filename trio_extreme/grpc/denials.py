@@ -13,8 +13,6 @@ Rule 4: older servers are believed at once. The version counts only after a rece
 server may have been upgraded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from math import inf
 from typing import NamedTuple

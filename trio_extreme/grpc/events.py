@@ -4,8 +4,6 @@ Events are views on the messages that they came in, as over TCP. The classes of 
 the fields that gRPC has in another form, so that only those are converted that somebody looks at.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import groupby, takewhile
 from operator import itemgetter

@@ -1,10 +1,8 @@
 """The calls that are made for one request."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from math import inf
-from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 import trio
 from google.protobuf.message import Message
@@ -21,9 +19,7 @@ from trio_extreme.model.settings import Settings
 from trio_extreme.operations.base import Feature, Operation
 from trio_extreme.operations.persistent import Settlement
 
-T = TypeVar("T")
-
-GroupKey: TypeAlias = tuple[str, str]
+type GroupKey = tuple[str, str]
 """The stream and the name of a group."""
 
 MAX_BODY = 1000 * 1024
@@ -61,7 +57,7 @@ class Carrier(Protocol):
         """Return a new call of this method. `leader` requires the leader. A call that appends share has no request."""
         ...
 
-    async def ask(self, operation: Operation[T], credentials: EncodedCredentials) -> T:
+    async def ask[T](self, operation: Operation[T], credentials: EncodedCredentials) -> T:
         """Return the value of another request."""
         ...
 

@@ -1,7 +1,5 @@
 """`execute` over gRPC: a request message of the TCP protocol becomes an operation, and its outcome the reply."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 from uuid import UUID

@@ -4,8 +4,6 @@ The client does its own framing, because `h2` takes no more frames after a GOAWA
 the rest of the client spends on the event in it. The embedded node uses `h2`, so each side checks the other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import IntEnum
 from struct import Struct

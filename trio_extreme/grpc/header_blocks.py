@@ -1,7 +1,5 @@
 """Decodes the header blocks that one connection receives."""
 
-from __future__ import annotations
-
 import re
 
 from trio_extreme.model.extras import is_installed

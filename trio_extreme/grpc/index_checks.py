@@ -6,11 +6,8 @@ Rule 1: an overdue check is repeated, because its response may be lost. Each try
 Rule 2: the deadline of the request stays. A subscription has none, so each repetition is logged.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 import trio
 
@@ -19,10 +16,8 @@ from trio_extreme.model.filters import Filter
 
 logger = logging.getLogger("trio_extreme.subscriptions")
 
-T = TypeVar("T")
 
-
-async def wait_for_check(exchange: Exchange, index: Filter, subject: str, check: Callable[[], Awaitable[T]]) -> T:
+async def wait_for_check[T](exchange: Exchange, index: Filter, subject: str, check: Callable[[], Awaitable[T]]) -> T:
     """Return the result of a check for `subject`. Raises `RetryLater` if the server is unavailable."""
     watch = exchange.session.watch
     seconds = exchange.session.settings.attempt_timeout

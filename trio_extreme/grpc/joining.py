@@ -7,8 +7,6 @@ the first to be confirmed is used.
 Rule 3: a join without an answer after `JOIN_LIFE` counts as dropped.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from math import inf

@@ -7,8 +7,6 @@ Rule 1: a connection waits only for an index that a server has served to it befo
 Rule 2: all requests for an index share one series of warnings for each outage.
 """
 
-from __future__ import annotations
-
 import logging
 
 from trio_extreme.errors import NotReady

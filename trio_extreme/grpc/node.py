@@ -1,7 +1,5 @@
 """Requests about the node over gRPC: ping, gossip, what it can do, and scavenging."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

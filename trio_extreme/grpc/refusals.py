@@ -3,8 +3,6 @@
 A change is reported as refused only if it surely was. A timeout, a reset and most errors of a proxy leave that open.
 """
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from typing import Any
 

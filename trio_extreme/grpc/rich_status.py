@@ -1,7 +1,5 @@
 """The errors of protocol v2, whose reason and details travel in a binary trailer."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from typing import Any, NamedTuple
 
@@ -30,5 +28,5 @@ def read_rich_status(failure: CallFailed) -> RichStatus:
         status = error_details.DetailedStatus.FromString(b64decode(text + "=" * (-len(text) % 4)))
         found = RichStatus("", {one.type_url.rpartition("/")[2]: one.value for one in status.details})
         return found._replace(reason=found.find(error_details.ErrorInfo).reason)
-    except (ValueError, DecodeError):
+    except ValueError, DecodeError:
         return RichStatus("", {})

@@ -4,8 +4,6 @@ A search may take as long as it needs. But proxies cut calls that are silent, an
 again, so it would never end.
 """
 
-from __future__ import annotations
-
 import logging
 
 from trio_extreme.errors import OperationTimedOut

@@ -1,7 +1,5 @@
 """Deleting a stream, and finding out what a read does not say about one."""
 
-from __future__ import annotations
-
 from trio_extreme.errors import AccessDenied, ProtocolError, StreamDeleted, WrongExpectedVersion
 from trio_extreme.grpc.appends import EXPECTED
 from trio_extreme.grpc.calls import CallFailed

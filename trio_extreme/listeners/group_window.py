@@ -14,8 +14,6 @@ the late acks, which servers apply to the redelivery, whichever consumer has tha
 Rule 5: if a larger or resized stay loses acks, the next stay acks those events without calling the handler.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import AsyncIterator, Mapping, Sequence

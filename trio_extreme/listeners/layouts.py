@@ -11,8 +11,6 @@ Rows that a layout does not use are empty, because the role may lack the right t
 An event's partition is the first eight bytes of the SHA-256 of its key, big-endian, modulo the number of partitions.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from hashlib import sha256

@@ -1,19 +1,15 @@
 """The events that `Handlers` gives to a function that was registered for a class."""
 
-from __future__ import annotations
-
 from copy import copy
 from functools import cache
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from trio_extreme.model.events import Event, LogEvent, PushedEvent
-
-T = TypeVar("T")
 
 _WITHOUT_MORE_SLOTS = (Event, PushedEvent, LogEvent)
 
 
-class TypedEvent(Event, Generic[T]):
+class TypedEvent[T](Event):
     """An event whose data is parsed into an object, `body`: `async def placed(event: TypedEvent[OrderPlaced])`.
 
     A typed event is also an instance of the original event's class, so you can still ack an event from a persistent
@@ -31,7 +27,7 @@ class TypedEvent(Event, Generic[T]):
         return _new_typed, (Event if base is TypedEvent else base,), self.__getstate__()
 
 
-def with_body(event: Event, body: T) -> TypedEvent[T]:
+def with_body[T](event: Event, body: T) -> TypedEvent[T]:
     """Return a copy of an event that has a `body`."""
     # A copy, because other handlers may get the same event with another class.
     typed: Any

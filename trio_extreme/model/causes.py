@@ -3,8 +3,6 @@
 Causes can form a cycle, as after `raise error from error`. Every walk ends all the same.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 _MAX_CHAIN = 5

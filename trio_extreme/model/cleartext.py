@@ -4,21 +4,16 @@ Everything that sends credentials asks here first. They may go to this machine, 
 TLS off explicitly. `tls=None` says nothing, so it is no permission.
 """
 
-from __future__ import annotations
-
 from ipaddress import ip_address
-from typing import TypeVar
 
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.settings import Settings, spelling_of
-
-F = TypeVar("F")
 
 NOWHERE = "in-memory.invalid"
 """The host of an embedded node's port without a socket. It never resolves, so no password can reach a real server."""
 
 
-def in_memory(connect: F) -> F:
+def in_memory[F](connect: F) -> F:
     """Mark a function for `connect=` that uses no network, whatever host it is given."""
     connect.is_in_memory = True  # type: ignore[attr-defined]  # functions accept any attribute
     return connect

@@ -4,8 +4,6 @@ Both raise `ImportError`. Only the first is cured by installing the package, so 
 names the cause: a library that does not load, a dependency that is missing, or a release that is too old.
 """
 
-from __future__ import annotations
-
 from importlib.util import find_spec
 
 

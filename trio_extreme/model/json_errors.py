@@ -1,7 +1,5 @@
 """The line of a mistake in JSON that somebody wrote by hand."""
 
-from __future__ import annotations
-
 from json import JSONDecodeError
 
 

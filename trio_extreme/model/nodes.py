@@ -1,7 +1,5 @@
 """Addresses of nodes: those in the settings, and those that nodes report of each other."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from ipaddress import IPv6Address

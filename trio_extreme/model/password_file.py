@@ -4,8 +4,6 @@ The password remembers its file, so that `engine/renewal.py` can read it again a
 settings therefore follows the file, unless it is given another password.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

@@ -6,8 +6,6 @@ Rule 2: code that parses, checks or writes a secret needs its text, as do the li
 under `clears_locals` or `clearing_locals`.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -16,14 +14,11 @@ from dis import opmap
 from functools import wraps
 from traceback import walk_tb
 from types import FrameType
-from typing import Any, Generic, TypeVar, cast
-
-T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., Any])
+from typing import Any, cast
 
 
 @dataclass(frozen=True, slots=True)
-class Secret(Generic[T]):
+class Secret[T]:
     """A value that is or contains a secret. A subclass of `str` would be sent by a tracker that skips its `repr`."""
 
     value: T
@@ -37,12 +32,12 @@ def hide(value: object) -> Any:
     return value if isinstance(value, Secret) else Secret(value)
 
 
-def reveal(value: T | Secret[T]) -> T:
+def reveal[T](value: T | Secret[T]) -> T:
     """Return the value of a `Secret`, and anything else unchanged."""
     return value.value if isinstance(value, Secret) else value  # pyright: ignore[reportReturnType]
 
 
-def clears_locals(function: F) -> F:
+def clears_locals[F: Callable[..., Any]](function: F) -> F:
     """Apply `clearing_locals` to all calls of a plain function, so that its own arguments are cleared too."""
 
     @wraps(function)

@@ -5,8 +5,6 @@ is not UTF-8. A member that nobody has changed keeps all of these. Only white sp
 integers are normalized.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Mapping
@@ -36,7 +34,7 @@ class StoredMember:  # noqa: PLW1641 - its value can be a list
         """Return whether this is still the stored value. Unlike `==`, this tells 1 from True."""
         try:
             return json.dumps(value) == json.dumps(self.value)
-        except (TypeError, ValueError, RecursionError):
+        except TypeError, ValueError, RecursionError:
             return False
 
 
@@ -44,7 +42,7 @@ def is_ordinary(data: bytes) -> bool:
     """Return whether `dump` would write each value of this JSON back unchanged. This check is fast."""
     try:
         json.loads(data.decode(), parse_float=_check_spelling, parse_constant=_check_spelling)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return True
 

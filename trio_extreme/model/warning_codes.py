@@ -3,8 +3,6 @@
 A code never changes. `docs/operations/monitoring.md` lists each one.
 """
 
-from __future__ import annotations
-
 
 def with_code(code: str) -> dict[str, str]:
     """Return the `extra` argument for a log record with this code."""

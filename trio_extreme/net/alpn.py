@@ -7,8 +7,6 @@ Rule 1: the TCP protocol offers nothing, because server 21.10 rejects that. HTTP
 Rule 2: `h2` does not stay in the context, because a client that speaks only HTTP/1.1 would then negotiate it.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 import threading

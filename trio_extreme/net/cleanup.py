@@ -7,20 +7,16 @@ Rule 1: if the wait can be cut short, as for a connection's last frames, the wor
 Rule 2: if the wait has to finish, as for closing a file, its function has the decorator `defers_ctrl_c`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial, wraps
-from typing import Any, ParamSpec
+from typing import Any
 
 from trio.lowlevel import current_root_task, current_task, enable_ki_protection
 
 from trio_extreme.net.nursery import open_plain_nursery
 
-P = ParamSpec("P")
 
-
-def defers_ctrl_c(cleanup: Callable[P, Awaitable[None]]) -> Callable[P, Coroutine[Any, Any, None]]:
+def defers_ctrl_c[**P](cleanup: Callable[P, Awaitable[None]]) -> Callable[P, Coroutine[Any, Any, None]]:
     """Raise a `KeyboardInterrupt` that arrives during `cleanup` only after that function has ended.
 
     The function must shield itself and end soon. It may run in another task than its caller.

@@ -1,18 +1,15 @@
 """Running a coroutine with other context variables than those of its task."""
 
-from __future__ import annotations
-
 import types
 from collections.abc import Callable, Coroutine, Generator
 from contextvars import Context
-from typing import Any, TypeVar, TypeVarTuple
-
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
+from typing import Any
 
 
 @types.coroutine
-def run_in(context: Context, function: Callable[[*Ts], Coroutine[Any, Any, T]], *args: *Ts) -> Generator[Any, Any, T]:
+def run_in[*Ts, T](
+    context: Context, function: Callable[[*Ts], Coroutine[Any, Any, T]], *args: *Ts
+) -> Generator[Any, Any, T]:
     """Await a function in this context, and in the current task, on Trio or asyncio."""
     coroutine = function(*args)
     step: Callable[[Any], Any] = coroutine.send

@@ -4,19 +4,17 @@
 default thread limiter, which an application can exhaust just when its threads are waiting for the connection.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 import trio
 
 from trio_extreme.net.nursery import open_plain_nursery, unwrapping_ctrl_c
 
-AddressInfo: TypeAlias = tuple[socket.AddressFamily, socket.SocketKind, int, str, Any]
+type AddressInfo = tuple[socket.AddressFamily, socket.SocketKind, int, str, Any]
 """One result of `getaddrinfo`."""
 
 LOOKUP_TIMEOUT = 10.0

@@ -1,7 +1,5 @@
 """When to log a wait that has no deadline: after 1, 2, 4, 8 … minutes, and at least once an hour."""
 
-from __future__ import annotations
-
 import trio
 
 FIRST_REMINDER = 60.0

@@ -1,7 +1,5 @@
 """The check that an object is used in the `trio.run` that it belongs to."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 
 from trio.lowlevel import Task, TrioToken, current_trio_token

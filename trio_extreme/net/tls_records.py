@@ -4,8 +4,6 @@
 tasks run after each read, so a backlog would be handled one event per scheduler round.
 """
 
-from __future__ import annotations
-
 import ssl
 from typing import Any, cast
 

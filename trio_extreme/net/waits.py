@@ -4,12 +4,10 @@ Parts that wait register a function that describes their wait. Nothing calls it,
 surrounding task has entered `collect_waits`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 
 class Wait(NamedTuple):
@@ -20,7 +18,7 @@ class Wait(NamedTuple):
     text: str
 
 
-Describe: TypeAlias = Callable[[], Wait | None]
+type Describe = Callable[[], Wait | None]
 """Returns the present wait of its owner, or None if that is idle."""
 
 _collected: ContextVar[list[Describe] | None] = ContextVar("trio_extreme.waits", default=None)

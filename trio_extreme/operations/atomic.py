@@ -6,8 +6,6 @@ server then recognises a retry only if every stream expects a number or NO_STREA
 although it was written, and the engine then finds the events in the witness.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from itertools import dropwhile
 from typing import Any, NamedTuple

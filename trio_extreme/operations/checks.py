@@ -1,7 +1,5 @@
 """Requests that change nothing, and whose answers show how far the server can be trusted."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from trio_extreme.errors import EventNotFound, ServerError, StreamNotFound

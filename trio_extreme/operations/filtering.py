@@ -6,8 +6,6 @@ If the server does not filter, we read whole pages and drop the events that do n
 same kind of page either way: few events or none, and a next position after all the events that were examined.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Requests about the node itself: ping and scavenging; and `Raw` for any request message of the TCP protocol."""
 
-from __future__ import annotations
-
 from google.protobuf.message import Message
 
 from trio_extreme.errors import AccessDenied, InvalidArgument, refuse

@@ -1,7 +1,5 @@
 """Requests about groups: creating, updating and deleting them, and connecting to one."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple, TypeAlias
 

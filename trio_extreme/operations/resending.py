@@ -3,8 +3,6 @@
 Each operation names its rule as `resend`, and `PendingRequest.retry` in the engine follows it.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 
 

@@ -1,7 +1,5 @@
 """Subscribing to a stream or to `$all`: the request, its confirmation, pushed events, and how a subscription ends."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import inf
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Requests that write to streams: appends, deletes and explicit transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 from typing import NamedTuple

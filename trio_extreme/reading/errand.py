@@ -1,19 +1,14 @@
 """Work that goes on when the wait for it is cancelled, so that a loop with a short timeout still makes progress."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
-from typing import Generic, TypeVar
 
 import trio
 
 from trio_extreme.engine.requests import RequestManager
 from trio_extreme.net.cleanup import defers_ctrl_c
 
-T = TypeVar("T")
 
-
-class Errand(Generic[T]):
+class Errand[T]:
     """Runs one step at a time in a task of the connection, and keeps its outcome until somebody waits for it.
 
     The task is the connection's, because a nursery of the subscription's own could not be used in an async generator.

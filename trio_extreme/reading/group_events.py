@@ -1,7 +1,5 @@
 """The events of a group that arrived together, as the list that `batches()` returns."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import repeat

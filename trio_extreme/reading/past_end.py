@@ -8,10 +8,8 @@ grown past the checkpoint, because the original server may return first.
 Rule 4: a finding holds only for the server that it is about. The next server is checked like the first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from trio_extreme.errors import CheckpointBeyondEnd
 from trio_extreme.model.events import Event
@@ -19,8 +17,6 @@ from trio_extreme.model.notices import AheadOfServer
 from trio_extreme.reading.catch_up_position import CatchUpPosition
 from trio_extreme.reading.leaders_end import PastEnd
 from trio_extreme.reading.subscription import logger
-
-E = TypeVar("E", bound=Event)
 
 _REMEDY = (
     "If the server was restored or reset, discard what you have built from its events, and subscribe again without "
@@ -62,7 +58,7 @@ class PastEndPolicy:
         """Return whether a finding about this server is pending."""
         return self.pending is not None and server == self._server
 
-    def admit(self, events: Sequence[E], server: int) -> Sequence[E]:
+    def admit[E: Event](self, events: Sequence[E], server: int) -> Sequence[E]:
         """Return the new ones of the events that follow a pending finding, or raise `CheckpointBeyondEnd`."""
         assert self.pending is not None
         notice = self.pending.notice

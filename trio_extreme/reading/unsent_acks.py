@@ -1,7 +1,5 @@
 """The acks and naks of a group's consumer that wait for the writer. Servers do not answer them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from trio_extreme.operations.persistent import Nak, Settlement

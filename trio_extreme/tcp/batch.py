@@ -1,7 +1,5 @@
 """A batch of appends as one request with many frames. A request for each would take three times as long."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from trio_extreme.engine.batch import Arguments, Batch, Outcome, failure_of, in_doubt

@@ -3,8 +3,6 @@
 Anybody could answer at the address that was asked, so every value is checked.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any
 from uuid import UUID

@@ -3,8 +3,6 @@
 See docs/internals/protocol.md, 3.9 and 3.10.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Ping, identification, scavenging and raw requests as TCP messages."""
 
-from __future__ import annotations
-
 from google.protobuf.message import Message
 
 from trio_extreme.model.values import ScavengeResult, ScavengeStatus

@@ -4,8 +4,6 @@ Callers put, the writer takes. A memory channel joins them. It holds requests, n
 has gone is not sent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from math import inf

@@ -1,7 +1,5 @@
 """Sorts the frames that come under the id of a subscription. Events stay encoded until their consumer takes them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from trio_extreme.engine.pending import OPEN, PendingRequest

@@ -1,9 +1,7 @@
 """Reads of events and pages as TCP messages (docs/internals/protocol.md, 3.4 to 3.7)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 from trio_extreme.errors import EventNotFound, ProtocolError, ServerError, StreamDeleted, StreamNotFound
 from trio_extreme.model.events import Event, Events, LogEvent, Positioned
@@ -26,8 +24,6 @@ from trio_extreme.tcp.refusals import is_unknown, raise_refusal, unknown_result
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command, parse
 
-T = TypeVar("T")
-
 _Event = schema.ReadEventCompleted.ReadEventResult
 _Stream = schema.ReadStreamEventsCompleted.ReadStreamResult
 _All = schema.ReadAllEventsCompleted.ReadAllResult
@@ -44,7 +40,7 @@ UNFILTERED_ANSWERS: dict[int, int] = {
 """Servers deny a filtered read in the reply of an unfiltered one (docs/internals/protocol.md, pitfall 34)."""
 
 
-def encode_read_one(read: ReadOne[T]) -> tuple[int, bytes]:
+def encode_read_one[T](read: ReadOne[T]) -> tuple[int, bytes]:
     message = schema.ReadEvent(
         event_stream_id=read.stream,
         event_number=read.number,
@@ -54,7 +50,7 @@ def encode_read_one(read: ReadOne[T]) -> tuple[int, bytes]:
     return Command.READ_EVENT, message.SerializeToString()
 
 
-def read_one(read: ReadOne[T], payload: bytes) -> T:
+def read_one[T](read: ReadOne[T], payload: bytes) -> T:
     done = parse(schema.ReadEventCompleted, payload)
     if done.result == _Event.Success and (done.event.event.event_type or done.event.link.event_type):
         return read.value_of(Event(done.event))

@@ -1,7 +1,5 @@
 """The answers that any request can get instead of its own."""
 
-from __future__ import annotations
-
 import re
 from typing import NoReturn
 

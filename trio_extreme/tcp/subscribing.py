@@ -3,8 +3,6 @@
 See docs/internals/protocol.md, 3.8.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import takewhile
 from typing import NoReturn

@@ -1,10 +1,8 @@
 """The TCP protocol as the engine's transport: which functions encode an operation and read its answers."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from http import HTTPStatus
-from typing import Any, NamedTuple, NoReturn, TypeVar
+from typing import Any, NamedTuple, NoReturn
 
 import trio
 
@@ -32,8 +30,6 @@ from trio_extreme.tcp.refusals import raise_refusal
 from trio_extreme.tcp.session import TcpSession
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import HEADER_SIZE, LENGTH_SIZE, encode_credentials
-
-T = TypeVar("T")
 
 
 def _refuse(_: Operation[Any], asked: int, command: int, payload: bytes) -> NoReturn:
@@ -94,7 +90,7 @@ class TcpTransport(Transport):
     def encode_credentials(self, credentials: Credentials) -> bytes:
         return encode_credentials(credentials)
 
-    def decide(self, operation: Operation[T], command: int, answer: Answer) -> T:
+    def decide[T](self, operation: Operation[T], command: int, answer: Answer) -> T:
         coding = CODINGS[operation.__class__]
         value: T
         if answer[0] == ANSWERS[command]:

@@ -1,7 +1,5 @@
 """Appends, deletes and explicit transactions as TCP messages."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NoReturn
 

@@ -1,7 +1,5 @@
 """Subscriptions with a span for each event: from its delivery until the loop asks for the next one."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Sequence
 from contextvars import Token
 from functools import partial

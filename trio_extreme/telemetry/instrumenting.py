@@ -1,7 +1,5 @@
 """`instrument`, for connections on Trio, under asyncio and in blocking code."""
 
-from __future__ import annotations
-
 from typing import Any, overload
 
 from opentelemetry.trace import TracerProvider

@@ -1,7 +1,5 @@
 """Readers with a span for each page, and transactions with a span for each request."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, Self, TypeVar
 

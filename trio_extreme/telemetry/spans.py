@@ -1,7 +1,5 @@
 """The names and attributes of spans, which are those of the vendor's clients."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 

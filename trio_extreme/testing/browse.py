@@ -1,7 +1,5 @@
 """Looking into an embedded node with the browser, while a test waits."""
 
-from __future__ import annotations
-
 import trio
 
 from trio_extreme.admin.admin import open_admin

@@ -1,7 +1,5 @@
 """A check for your own store of checkpoints."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """The node and the connection behind the fixtures `event_store` and `event_store_connection`."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from typing import Any

@@ -4,8 +4,6 @@ Only those models and their containers are copied. All other values stay the tes
 a time zone into an offset, and a deep copy would break an object that compares by identity.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 from contextlib import suppress

@@ -4,8 +4,6 @@ Rule 1: only this file knows the layout of a frame.
 Rule 2: whatever a peer sends, this allocates at most one frame of the allowed size, and raises only `ProtocolError`.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from typing import TypeAlias

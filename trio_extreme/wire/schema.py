@@ -4,8 +4,6 @@ They have a descriptor pool of their own. So they work with any protobuf release
 the generated messages of another client. Names are not sent, so the package name does not matter.
 """
 
-from __future__ import annotations
-
 import warnings
 from enum import IntEnum
 

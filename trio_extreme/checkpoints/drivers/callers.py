@@ -5,8 +5,6 @@ The library runs in Trio's background thread, but the user's code must run in th
 switch is expensive, so one visit usually calls the handlers of many events.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from contextvars import ContextVar

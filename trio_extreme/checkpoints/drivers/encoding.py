@@ -4,8 +4,6 @@ With SQL_ASCII, psycopg returns text as bytes, and psycopg2 rejects all text tha
 at each login. Django and asyncpg ask for UTF-8 themselves.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 

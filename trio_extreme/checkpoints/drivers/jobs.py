@@ -1,25 +1,21 @@
 """Blocking functions that run elsewhere, while a Trio task waits."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any
 
 import trio
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
 
-T = TypeVar("T")
-
-Start: TypeAlias = Callable[[Callable[[], Any]], Future[Any]]
+type Start = Callable[[Callable[[], Any]], Future[Any]]
 """Starts a blocking function. Any thread may call it. It raises `RuntimeError` if the function has nowhere to run."""
 
 
-def start_in_thread(function: Callable[[], T]) -> Future[T]:
+def start_in_thread[T](function: Callable[[], T]) -> Future[T]:
     """Start a function at once. Queueing behind the program's other threads would look like a frozen process."""
 
     def deliver(outcome: Any) -> None:
@@ -33,7 +29,7 @@ def start_in_thread(function: Callable[[], T]) -> Future[T]:
     return future
 
 
-class Job(Generic[T]):
+class Job[T]:
     """A running function. Unlike `trio.to_thread.run_sync`, it can be waited for again after a cancellation."""
 
     def __init__(self, function: Callable[[], T], start: Start = start_in_thread) -> None:

@@ -1,7 +1,5 @@
 """Finds the answer of each host in the error of a login, for a message. It does no I/O."""
 
-from __future__ import annotations
-
 import re
 
 from trio_extreme.checkpoints.sql.errors import first_line, text_of, unwrap

@@ -8,8 +8,6 @@ only the Python object has to be closed.
 Each `Connection` has a `ServerCursors`, and must increment `transaction` before it commits or rolls back.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 

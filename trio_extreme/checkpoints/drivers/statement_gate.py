@@ -7,16 +7,12 @@ looks for calls. So each call is either refused or seen, without a lock.
 Rule 2: whatever runs inside a call belongs to it. So a flush that has begun sends all of its statements.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Any, TypeVar
+from typing import Any
 
 from trio_extreme.errors import CheckpointError
-
-T = TypeVar("T")
 
 POLL_INTERVAL = 0.005
 """Seconds between two checks of `is_busy`. A notification would cost every statement, and few handlers leave one."""
@@ -37,7 +33,7 @@ class StatementGate:
     def is_busy(self) -> bool:
         return bool(self._calls)
 
-    def call(self, function: Callable[..., T], /, *args: Any, **options: Any) -> T:
+    def call[T](self, function: Callable[..., T], /, *args: Any, **options: Any) -> T:
         """Call a function for a handler. Raises `CheckpointError`, which bypasses `on_error`, if the gate is closed."""
         outer = _current_call.get()
         if outer in self._calls or outer in self._own_calls:

@@ -5,12 +5,8 @@ its generators ten times a second, but they ask libpq only if the socket is read
 harmless to report a ready socket each time. Each `Connection` calls `poll_during_waits` for its driver.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 def poll_during_waits(driver: Any) -> None:
@@ -27,7 +23,7 @@ def poll_during_waits(driver: Any) -> None:
     driver.wait = wait_and_poll
 
 
-def _always_ready(steps: Generator[int, int, T]) -> Generator[int, int, T]:
+def _always_ready[T](steps: Generator[int, int, T]) -> Generator[int, int, T]:
     try:
         wanted = next(steps)
         while True:

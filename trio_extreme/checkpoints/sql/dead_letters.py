@@ -4,8 +4,6 @@ A row is an event that a listener's checkpoint has passed without applying it. T
 their checkpoints, are that key's queue. Its *head* is the first row whose event is not gone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 

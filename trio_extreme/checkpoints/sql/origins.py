@@ -3,18 +3,15 @@
 An origin has no frames and no SQL, so it keeps no event alive, and shows none of an event's data.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable, Sequence
 from itertools import takewhile
 from traceback import FrameSummary, StackSummary
 from types import CodeType, FrameType
-from typing import TypeAlias
 
 from trio_extreme.model.causes import shown_chain
 
-Origin: TypeAlias = Sequence[tuple[CodeType, int]]
+type Origin = Sequence[tuple[CodeType, int]]
 """The code and the line of each of the program's innermost frames, beginning with the call of `defer`."""
 
 _MAX_FRAMES = 3

@@ -8,19 +8,15 @@ leave a thread that never ends.
 Rule 2: sending a statement is one atomic step, without a lock that a signal handler could leave held.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import copy_context
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 
 from trio_extreme.checkpoints.sql.loan import Borrower, Deliver
-
-T = TypeVar("T")
 
 
 class StatementThread:
@@ -40,7 +36,7 @@ class StatementThread:
         """Return the thread to Trio's pool, after the functions that it has received."""
         self._jobs.put(None)
 
-    async def run(self, function: Callable[[], T], borrower: Borrower) -> T:
+    async def run[T](self, function: Callable[[], T], borrower: Borrower) -> T:
         """Call a function with the handler's context variables. An interruption ends the wait, but not the function."""
         in_context = partial(copy_context().run, function)
         value: T

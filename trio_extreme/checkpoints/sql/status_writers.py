@@ -1,7 +1,5 @@
 """Opens the connection over which `run_listeners` writes its rows of the status tables, in PostgreSQL or SQLite."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from typing import Any, Protocol

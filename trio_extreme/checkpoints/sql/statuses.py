@@ -1,7 +1,5 @@
 """The table in which each replica publishes the status of its listeners, as JSON: format 1. Losing it loses nothing."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from trio_extreme.checkpoints.sql.session import Session

@@ -1,7 +1,5 @@
 """Splits SQL into tokens as PostgreSQL does, for the checks that must not look inside strings and comments."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Notices a silent server in a database other than PostgreSQL, whose drivers allow no heartbeat beside a handler."""
 
-from __future__ import annotations
-
 import trio
 
 from trio_extreme.checkpoints.drivers.base import Connection, Database, Unreachable

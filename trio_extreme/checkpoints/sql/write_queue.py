@@ -10,14 +10,11 @@ Rule 3: a wait times out only if the queue has not advanced for the whole timeou
 Rule 4: other runs and processes cannot see the queue. A session that has waited for long locks a file to tell them.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from math import inf
 from pathlib import Path
-from typing import TypeVar
 from weakref import WeakValueDictionary
 
 import trio
@@ -25,8 +22,6 @@ import trio
 from trio_extreme.checkpoints.file_lock import FileLock
 from trio_extreme.checkpoints.threads import RunSync
 from trio_extreme.errors import CheckpointError
-
-T = TypeVar("T")
 
 TURN = 0.25
 """Seconds for which a session may begin new transactions without looking for other sessions that wait."""
@@ -52,7 +47,7 @@ class WriteQueue:
         if self._waiting or (self._has_signal_file() and await run_sync(self._is_signalled)):  # noqa: ASYNC910 - fast path
             await trio.sleep(2 * _LONGEST_DELAY)
 
-    async def retry(
+    async def retry[T](
         self,
         attempt: Callable[[], Awaitable[T]],
         is_busy: Callable[[Exception], bool],

@@ -5,8 +5,6 @@
 3. The checksum is the SHA-256 of all text before `,"sha256":`, as UTF-8 and with line feeds between the lines.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from hashlib import sha256

@@ -5,8 +5,6 @@ Until then it waits, and so do the later events of its stream. A link into a str
 cannot be checked, and is written as it is.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable, Container, Sequence
 from dataclasses import dataclass, field

@@ -7,8 +7,6 @@ target has any stream of its own.
 Rule 3: a mirror has no streams of its own, unless one is longer than it was on the source when that deleted it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """The progress bar of a copy."""
 
-from __future__ import annotations
-
 import trio
 
 from trio_extreme.cli.shared.progress_bar import progress_bar

@@ -1,7 +1,5 @@
 """Reads the state of a node's scavenges: reports and scavenge points in its log, and pages of its web interface."""
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import suppress

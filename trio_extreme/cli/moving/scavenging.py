@@ -7,8 +7,6 @@ Rule 2: servers up to 4.1 answer at the end. Later ones answer at the start with
 Rule 3: if an operator stops our scavenge, or the one that we wait for, no other scavenge follows it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import count

@@ -5,8 +5,6 @@ Rule 2: every other version that has such a checkpoint, or may have one, is name
 Rule 3: those other versions never make the command fail or wait for long. They may belong to other services.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ Exit code 0 must never stand for unfinished work or a missing verdict. Each comm
 `running.run`, directly or through `url_option`, and there is no default. `output.write` obeys it.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from enum import Enum, auto
 

@@ -1,7 +1,5 @@
 """An event as one line of JSON: the output of `read`, `watch` and `export`, and the input of `append` and `import`."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re
@@ -122,7 +120,7 @@ def is_json(text: str) -> bool:
     value = text.strip(" \t\n\r")
     try:
         return _VALIDATOR.raw_decode(value)[1] == len(value)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
 
 
@@ -142,7 +140,7 @@ def parked_keys(event: Event, *keys: str) -> dict[str, Any]:
     link = event.link or event
     try:
         found = json.loads(link.metadata)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         found = None
     notes = found if isinstance(found, dict) else {}
     return {"parked": link.number} | {key: note if isinstance(note := notes.get(key), str) else None for key in keys}
@@ -189,7 +187,7 @@ def parse_event(text: str, default_type: str | None = None) -> ParsedEvent:
     given = members.get("id")
     try:
         event_id = None if given is None else UUID(given)
-    except (ValueError, AttributeError, TypeError):
+    except ValueError, AttributeError, TypeError:
         raise InvalidArgument(f"id must be a UUID, not {given!r}") from None
     return ParsedEvent(NewEvent(type_, data, metadata, id=event_id, is_json=marked), members)
 
@@ -244,7 +242,7 @@ def read_object(text: str) -> tuple[dict[str, Any], dict[str, str]]:
             members[key], end = _DECODER.raw_decode(text, start)
             spellings[key] = text[start:end]
             found = _FOLLOWING.match(text, end)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         pass
     # A value can take thirty times the memory of its text, and is about to be parsed again.
     del members
@@ -289,7 +287,7 @@ def _read_exported(text: str) -> tuple[dict[str, Any], dict[str, str]] | None:
         if middle is None:
             return None
         metadata, metadata_end = _CONTENT_DECODER.raw_decode(text, middle.end())
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     tail = _AFTER_METADATA.fullmatch(text, metadata_end)
     if tail is None:

@@ -1,7 +1,5 @@
 """`--filter-streams`, `--filter-types` and `--exclude-system`: which events of `$all` the server sends."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 

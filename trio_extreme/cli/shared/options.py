@@ -1,7 +1,5 @@
 """Small options and arguments that several commands have, and tools to build others."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Keeps passwords out of errors, which quote any argument that is in the wrong place."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

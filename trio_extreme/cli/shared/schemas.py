@@ -1,7 +1,5 @@
 """Finds the schemas that have a table of checkpoints, and names those whose listeners a command does not see."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """The check that a command with subcommands was given one."""
 
-from __future__ import annotations
-
 import click
 
 from trio_extreme.cli.shared.errors import USAGE

@@ -1,7 +1,5 @@
 """`--as VERSION`: which server the embedded node imitates."""
 
-from __future__ import annotations
-
 import click
 
 from trio_extreme.cli.shared.options import Decorator, as_bad_parameter

@@ -4,8 +4,6 @@ Rule 1: a command that is idle, or whose server answers, says nothing.
 Rule 2: time is counted in ticks, so a prompt that blocks the whole program is not taken for a wait.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from math import inf

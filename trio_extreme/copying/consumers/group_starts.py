@@ -8,8 +8,6 @@ Writers are stopped during the final cut-over. So the log is read at most once f
 oldest creation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 

@@ -17,13 +17,11 @@ Format 2 adds `format`, and:
   ignore `rejected`
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, field
 from datetime import timedelta
 from hashlib import sha256
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from trio_extreme.copying.reading.servers import Source
 from trio_extreme.copying.state.record import PROGRESS, copies_in
@@ -34,7 +32,7 @@ from trio_extreme.model.values import Position
 
 FORMAT = 2
 
-Landmarks: TypeAlias = dict[Position, str]
+type Landmarks = dict[Position, str]
 """A few events of a log: their positions, and digests of their ids and times. A copy has other times."""
 
 
@@ -113,7 +111,7 @@ def parse_marker(text: str, name: str) -> Marker:
             target=_parse_landmarks(members.get("target", {})),
             rejection=rejection,
         )
-    except (ValueError, KeyError, TypeError, AttributeError, InvalidArgument):
+    except ValueError, KeyError, TypeError, AttributeError, InvalidArgument:
         problem = f"the marker {name!r} is damaged, so it is unknown whether its checkpoint was translated"
         raise CheckpointError(f"{problem}; if the checkpoint belongs to the source, remove the marker") from None
 

@@ -7,8 +7,6 @@ partitions passes through as it is.
 Either all partitions are translated to the target's positions, or none is. So the rows are stored in one transaction.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable
 

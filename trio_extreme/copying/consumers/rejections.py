@@ -9,12 +9,9 @@ Rule 2: otherwise, nothing shows the server, because a listener can start over o
 says when not to translate again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from enum import Enum, auto
-from typing import TypeAlias
 
 from trio_extreme.copying.calls import retry
 from trio_extreme.copying.consumers.markers import find_event
@@ -24,7 +21,7 @@ from trio_extreme.copying.reading.servers import Server, Source
 from trio_extreme.errors import CheckpointError
 from trio_extreme.model.values import Position
 
-Rows: TypeAlias = Sequence[tuple[str, int | Position]]
+type Rows = Sequence[tuple[str, int | Position]]
 """The stream and the checkpoint of each partition of a listener."""
 
 

@@ -4,8 +4,6 @@ The target's projections emit their events again, with other ids, numbers and po
 persistent subscriptions that get such events through `$all` or through links, and streams that have links to them.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Container, Iterable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Keeps a translated checkpoint tied to its log: its witness must be the source's, and becomes the target's."""
 
-from __future__ import annotations
-
 from trio_extreme.checkpoints.witnesses import Witness, origin_of
 from trio_extreme.copying.consumers.markers import find_event
 from trio_extreme.copying.links import follow_link

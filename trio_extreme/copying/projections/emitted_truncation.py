@@ -18,8 +18,6 @@ This file only reads. `writing/restrictions.py` writes the result at the cut-ove
 to check a copy.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Finds the projections whose input has lost events. On another server, they come to other results."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from trio_extreme.copying.calls import run_concurrently

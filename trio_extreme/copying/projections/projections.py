@@ -4,8 +4,6 @@ Definitions come from the streams in which servers store them, because a backup 
 whether a projection has caught up.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -5,8 +5,6 @@ so such a placeholder goes back to the position of its event. Otherwise it would
 Rule 2: a target's record knows a backup by its first and its last line, wherever rule 1 puts the placeholders.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager

@@ -7,15 +7,13 @@ Rule 1: every list names all its groups. The restore of a complete backup reads 
 Rule 2: an entry with only `stream` and `group` has the settings of the last complete entry of that group.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
-from typing import Any, TypeAlias
+from typing import Any
 
 from trio_extreme.model.events import Event
 
-_Entries: TypeAlias = dict[tuple[str, str], dict[str, Any]]
+type _Entries = dict[tuple[str, str], dict[str, Any]]
 
 
 class ListShortener:
@@ -50,7 +48,7 @@ def complete_list(event: Event, earlier: Iterable[Event]) -> bytes:
 def _parse(event: Event) -> _Entries:
     try:
         return {(entry["stream"], entry["group"]): entry for entry in event.json()["entries"]}
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         # Admins can write anything to this stream.
         return {}
 

@@ -4,8 +4,6 @@ Servers store such a value, and then fail at every read of the stream. Its event
 stream must not stop a copy or a backup. Each read here searches the log, so it is tried only after a read has failed.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from trio_extreme.client.connection import Connection

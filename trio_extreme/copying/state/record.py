@@ -5,8 +5,6 @@ for each source and selection. Format 1 had an event for each checkpoint: its `p
 and the `selection`.
 """
 
-from __future__ import annotations
-
 from dataclasses import asdict, dataclass, field
 from functools import partial
 from typing import Any, Literal, NamedTuple, Self

@@ -1,7 +1,5 @@
 """Compares single streams of two servers: whether they are deleted, their metadata, and their events."""
 
-from __future__ import annotations
-
 from collections import deque
 from contextlib import suppress
 from datetime import datetime

@@ -3,8 +3,6 @@
 `outputs` compares what they have made.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Finds copied links that lead to other events on the target, because a projection has written their stream again."""
 
-from __future__ import annotations
-
 from trio_extreme.copying.links import follow_link, parse_link
 from trio_extreme.copying.projections.emitted import is_emitted, read_tag
 from trio_extreme.copying.reading.servers import Source

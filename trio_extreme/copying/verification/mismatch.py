@@ -5,16 +5,11 @@
 make the target match the source.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class Mismatch(Generic[T]):
+class Mismatch[T]:
     """The source's and the target's user or projection of one name; None on the side that lacks it."""
 
     name: str

@@ -1,7 +1,5 @@
 """Compares the order of two logs. The target's order is kept in a temporary file, so logs can be of any length."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable
 from contextlib import closing

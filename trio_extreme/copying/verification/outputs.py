@@ -5,8 +5,6 @@ same input, its differences prove nothing, and are only named. With lost input t
 and for values that may be random.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Compares the users of two sides, except their passwords: each server salts its own hashes."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from trio_extreme.admin.details import UserDetails

@@ -1,7 +1,5 @@
 """Compares JSON that two servers have computed. They format it differently, and their clocks differ."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator
@@ -16,7 +14,7 @@ def parse(data: bytes) -> object:
     """Return the value of an event's data, or the bytes if they are no JSON."""
     try:
         return json.loads(data, parse_constant=str)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return data
 
 

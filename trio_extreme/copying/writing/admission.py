@@ -5,8 +5,6 @@ selection of streams or with other options. Otherwise it is noted in the progres
 (`state/record.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

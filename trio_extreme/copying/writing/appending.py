@@ -6,8 +6,6 @@ server rejects for its size. It is rejected only if another running copy has alr
 other append, the copy waits for the response.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import groupby

@@ -1,7 +1,5 @@
 """Cuts the events of a stream into appends that every server and proxy accepts."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Sequence
 

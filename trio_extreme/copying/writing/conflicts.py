@@ -1,7 +1,5 @@
 """Looks for changes on the target that a copy would overwrite, hide or skip. It writes nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field

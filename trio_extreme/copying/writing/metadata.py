@@ -9,8 +9,6 @@ empty events with which a copy uses up the numbers of scavenged ones. Those must
 lowers its `$tb` from 8 to 0, but has only the events from 5 on, the target gets a `$tb` of 5.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from uuid import uuid5

@@ -13,8 +13,6 @@ events 2 and 3 while the other records a gap in their place. The first append de
 that recorded the gap withdraws its record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Placeholders: events that take the numbers of those that the source has lost, so that event n stays event n."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from hashlib import blake2b
 from uuid import UUID

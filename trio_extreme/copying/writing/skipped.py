@@ -4,8 +4,6 @@ The copy's checkpoint is past their events, so they need one more pass over the 
 before it writes any later event. The list `SEARCHED` says which copies need no such pass.
 """
 
-from __future__ import annotations
-
 from trio_extreme.copying.projections.emitted import EmittedStreams
 from trio_extreme.copying.reading.system_streams import is_programs_own
 from trio_extreme.copying.state.stream_lists import LATE, SEARCHED, add_to_list, name_some, read_list

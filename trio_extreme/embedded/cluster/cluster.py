@@ -12,8 +12,6 @@ it, and without a majority there is no leader. So no acknowledged write is lost,
 All times are Trio's, and all randomness comes from one source. With a mock clock and a seed, every run is the same.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence

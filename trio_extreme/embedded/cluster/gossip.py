@@ -1,7 +1,5 @@
 """The reply to `/gossip` about the nodes of a cluster, as each server writes it (docs/internals/protocol.md, 5)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ On real servers they are at the end of the log, where no reader sees them until 
 requests, and the next leader carries them out before any other write. Clients cannot tell the difference.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from random import Random
 from typing import TYPE_CHECKING

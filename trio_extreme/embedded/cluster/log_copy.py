@@ -5,8 +5,6 @@ once, but its replies wait for the majority (`MajorityCommitter`).
 Rule 2: nothing that a majority has is ever removed. A node that is no longer the master removes everything else.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 Each connection holds them back in the same way as those of a node with a file wait for the disk (`storage.committer`).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable
 

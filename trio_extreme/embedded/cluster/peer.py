@@ -1,7 +1,5 @@
 """One node of a cluster: its role, and its copy of the log."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

@@ -3,8 +3,6 @@
 See docs/internals/protocol.md, 1.4.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

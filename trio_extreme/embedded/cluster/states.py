@@ -1,7 +1,5 @@
 """The states of a node in its cluster. Servers have others, but a node of this package is never in one of those."""
 
-from __future__ import annotations
-
 from enum import Enum
 
 from trio_extreme.embedded.versions import ServerVersion

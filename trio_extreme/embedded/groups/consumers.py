@@ -1,7 +1,5 @@
 """The consumers of a group, and the strategies that choose one for each event (docs/internals/protocol.md, 3.10)."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter, deque
 from collections.abc import Callable
@@ -189,7 +187,7 @@ def _find_correlation(metadata: bytes) -> str | None:
     """Return the first `$correlationId` that is a string, at any depth, up to the first end of an object."""
     try:
         document = json.loads(metadata)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     # Depth first, in the order of the text. None stands for the end of an object.
     members: list[tuple[str, object] | None] = [("", document)]

@@ -12,8 +12,6 @@ Rule 5: a restart, an election and an update make a new `Group`, which knows onl
 loses the events that servers lose then (docs/guides/persistent-subscriptions.md).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from math import inf
 

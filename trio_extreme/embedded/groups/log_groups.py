@@ -6,8 +6,6 @@ back from it, so a group that is loaded again loses those that waited (`checkpoi
 handled before that, the checkpoint moves back to them.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any

@@ -3,8 +3,6 @@
 See docs/internals/protocol.md, 3.10.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Callable

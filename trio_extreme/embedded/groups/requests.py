@@ -1,7 +1,5 @@
 """The requests about persistent subscriptions (docs/internals/protocol.md, 3.10). Each `group.Group` does the rest."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Any, cast

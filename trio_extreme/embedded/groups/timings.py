@@ -1,7 +1,5 @@
 """The extra statistics of a group: how long each consumer holds its events."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

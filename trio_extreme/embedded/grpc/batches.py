@@ -5,8 +5,6 @@ Rule 2: an error is the answer to its append. Only a node that knows another lea
 Rule 3: once the client has ended its side, it gets one more answer, although all its appends are carried out.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field
 from typing import Any

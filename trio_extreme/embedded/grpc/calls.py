@@ -3,8 +3,6 @@
 A call that fails before its first answer ends in its headers, as ASP.NET writes it; otherwise in its trailers.
 """
 
-from __future__ import annotations
-
 import gzip
 import zlib
 from collections.abc import Callable, Collection, Iterable, Mapping

@@ -1,7 +1,5 @@
 """The steps that all methods share which change a stream: decoding, asking the node, and reading its reply."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from trio_extreme.embedded.grpc.caller import Caller

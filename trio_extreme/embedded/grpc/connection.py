@@ -1,7 +1,5 @@
 """The node's side of one HTTP/2 connection: the bytes between a client and the calls, where faults act."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial

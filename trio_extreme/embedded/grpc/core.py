@@ -1,7 +1,5 @@
 """The node as all gRPC services use it."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass

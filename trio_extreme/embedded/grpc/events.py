@@ -1,7 +1,5 @@
 """Events as gRPC sends them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import lru_cache
 from struct import Struct

@@ -1,7 +1,5 @@
 """Filters of `$all`, as gRPC has them for subscriptions and for groups."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

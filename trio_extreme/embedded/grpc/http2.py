@@ -5,8 +5,6 @@ Rule 2: each request has a window of its own, which opens as its data is taken. 
 open, so a slow reader stops the sender of its request, and no other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 

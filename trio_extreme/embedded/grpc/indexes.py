@@ -7,8 +7,6 @@ Like a server, it selects the entries of a batch by prepare position, takes the 
 and sorts those by prepare position. The two orders differ around explicit transactions.
 """
 
-from __future__ import annotations
-
 import sys
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The services Gossip, Monitoring and ServerFeatures, which describe the node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from math import inf
 from typing import Any

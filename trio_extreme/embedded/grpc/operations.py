@@ -1,7 +1,5 @@
 """The service Operations: scavenges and other maintenance. A node ends with its block, so there is no `Shutdown`."""
 
-from __future__ import annotations
-
 from trio_extreme.embedded.cluster.states import State
 from trio_extreme.embedded.grpc.calls import Call
 from trio_extreme.embedded.grpc.core import Core, Handlers

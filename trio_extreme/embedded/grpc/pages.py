@@ -1,7 +1,5 @@
 """Pages of a stream or of the log, for reads and subscriptions over gRPC."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from math import inf
 from typing import Any

@@ -1,7 +1,5 @@
 """The service PersistentSubscriptions: groups, and their consumers."""
 
-from __future__ import annotations
-
 import math
 from math import inf
 from typing import Any

@@ -1,7 +1,5 @@
 """The service Projections."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

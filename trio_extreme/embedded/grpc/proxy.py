@@ -1,7 +1,5 @@
 """A proxy before a node's gRPC port, whose connections outlive the node: `node.faults.proxy()`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import NamedTuple, Protocol, cast

@@ -1,7 +1,5 @@
 """The method Streams/Read: reads and subscriptions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 from uuid import UUID

@@ -1,7 +1,5 @@
 """The gRPC side of a node: connections over HTTP/2, and which service answers a call."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
@@ -118,7 +116,7 @@ class GrpcServer:
                     await self._handlers[name](call)
             except CallFailed as failure:
                 return failure
-            except (RequestReset, StorageError):
+            except RequestReset, StorageError:
                 raise
             except Exception:
                 # A bug in one handler must not end the node and its other calls.

@@ -1,7 +1,5 @@
 """The first moments of a graceful stop since 26.2: streaming calls are cancelled, and unary calls are served."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

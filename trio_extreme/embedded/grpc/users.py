@@ -1,7 +1,5 @@
 """The service Users: accounts and passwords."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from trio_extreme.embedded.grpc.caller import Caller

@@ -3,8 +3,6 @@
 A projection's state can have 128 levels, but protobuf 8 refuses to serialize a message that is nested so deeply.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from google.protobuf.json_format import ParseDict

@@ -1,7 +1,5 @@
 """The methods of Streams that append and delete."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -9,8 +9,6 @@ Rule 3: frames that follow a write are held back until that write is on disk. He
 Rule 4: changes that arrive together are carried out in a random order, unless their user is an admin.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress

@@ -6,8 +6,6 @@ server pushes an event before it has confirmed the subscription.
 Rule 3: the answers to a client's background checks use up no rule, because a test cannot know when those are made.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass

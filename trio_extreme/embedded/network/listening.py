@@ -1,7 +1,5 @@
 """The sockets that a node listens on."""
 
-from __future__ import annotations
-
 import struct
 import sys
 from collections.abc import Awaitable, Callable

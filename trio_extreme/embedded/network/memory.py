@@ -1,7 +1,5 @@
 """In-memory streams with back-pressure, like TCP. The streams of `trio.testing` are unbounded and never block."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field

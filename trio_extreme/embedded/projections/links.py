@@ -1,7 +1,5 @@
 """Which link each standard projection writes for an event (docs/internals/protocol.md, 3.13)."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Mapping
@@ -100,7 +98,7 @@ def read_origin(metadata: bytes) -> str | None:
 def _read_member(metadata: bytes, key: str) -> object:
     try:
         document = json.loads(metadata)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return document.get(key) if isinstance(document, dict) else None
 

@@ -1,7 +1,5 @@
 """All projections of a node, standard ones and those of users, as the rest of the node sees them."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from enum import StrEnum
 from typing import Any

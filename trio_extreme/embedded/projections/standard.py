@@ -9,8 +9,6 @@ reset: until it has caught up with the others, its links come with an event that
 Rule 3: events of system streams are ignored, and so are the links.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain

@@ -4,8 +4,6 @@ Each change is stored in the projection's stream `$projections-…`, in the same
 that a restart or crash loses neither.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from typing import Any

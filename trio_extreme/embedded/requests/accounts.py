@@ -4,8 +4,6 @@ A new or changed account is stored in its stream `$user-…`, as on real servers
 was opened with. The log holds salted hashes, never passwords.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping, Sequence
@@ -92,7 +90,7 @@ def parse_account(login: str, data: bytes, changed: int) -> Stored | None:
         salt, hash_ = (b64decode(found[name], validate=True) for name in ("salt", "hash"))
         is_disabled, names_groups = bool(found.get("disabled")), found.get("groups") is not None
         return Stored(login, full_name, groups, salt, hash_, is_disabled, names_groups, changed)
-    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+    except ValueError, LookupError, TypeError, AttributeError, RecursionError:
         return None
 
 

@@ -1,7 +1,5 @@
 """Users, and their access rights on streams (docs/internals/protocol.md, 3.12)."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from hmac import compare_digest

@@ -1,7 +1,5 @@
 """A connected client and its requests, as the handlers see them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Event filters, and searching the log for a page of matches (docs/internals/protocol.md, 3.7)."""
 
-from __future__ import annotations
-
 import re
 import sys
 import unicodedata

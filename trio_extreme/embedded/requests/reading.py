@@ -3,8 +3,6 @@
 Events are serialized when they are written. A page joins those bytes and encodes only the remaining fields.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from google.protobuf.message import Message

@@ -3,8 +3,6 @@
 The node reloads a subsystem at once. It then answers like a restarting server for `ServerVersion.restarts_for` seconds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import trio

@@ -4,8 +4,6 @@ Each scavenge has a stream `$scavenges-ID` with its start and its end, and `$sca
 `$scavengePoints` has the points up to which nodes scavenge.
 """
 
-from __future__ import annotations
-
 import json
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Event numbers and positions do not change. The last event of each stream is kept
 number. Unlike the node, servers before 22.10 leave the newest part of their log alone.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from trio_extreme.embedded.storage.log import position_after

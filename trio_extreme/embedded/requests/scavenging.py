@@ -6,8 +6,6 @@ From 22.10, a scavenge works up to a scavenge point. If the node was interrupted
 takes the last one, unless it has finished that before. Only then does it append a new one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """An append to several streams. No frame carries it, but clusters and faults treat it as a request of WriteEvents."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Live subscriptions, to which new events are pushed (docs/internals/protocol.md, 3.8)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 

@@ -3,8 +3,6 @@
 A transaction's whole state is in the log, so any connection can continue it by its id, even after a restart.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from typing import TypeAlias

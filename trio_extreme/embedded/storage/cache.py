@@ -1,7 +1,5 @@
 """A cache with a limit in bytes."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Generic, TypeVar
 

@@ -6,8 +6,6 @@ Rule: every message that the node sends goes through `encode` or `Record.field_f
 this.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import cache
 from typing import NamedTuple

@@ -4,8 +4,6 @@ The entries themselves come from the log. `grpc/indexes.py` updates this state w
 cost nothing extra.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from trio_extreme.embedded.storage.records import LogPosition

@@ -3,8 +3,6 @@
 It has a file of its own: a lock on the database would interfere with those of SQLite.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator
@@ -62,7 +60,7 @@ def _acquire(path: Path, lock: Path) -> int:
             on_failure.callback(os.close, descriptor)
             try:
                 _lock(descriptor)
-            except (BlockingIOError, PermissionError):
+            except BlockingIOError, PermissionError:
                 owner = "another node"
                 with suppress(OSError, ValueError):
                     owner += f", process {int(os.read(descriptor, 20))}"

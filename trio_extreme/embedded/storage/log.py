@@ -1,7 +1,5 @@
 """Pages of the log, and where the next page begins (docs/internals/protocol.md, 3.6)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

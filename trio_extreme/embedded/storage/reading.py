@@ -1,7 +1,5 @@
 """Reading pages of a stream and single events, and following links (docs/internals/protocol.md, 3.4 and 3.5)."""
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The ids of recent events (docs/internals/protocol.md, 3.1)."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The events in the log. Each is serialized once, when it is written, so a page is a join of byte strings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import lru_cache
 from typing import NamedTuple

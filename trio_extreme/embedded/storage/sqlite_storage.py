@@ -8,8 +8,6 @@ Memory does not grow with the file, except for SQLite's cache and ours, which ar
 and is not committed yet, so callers have to stop adding when `pending_bytes` is large.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack

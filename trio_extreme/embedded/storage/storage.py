@@ -17,8 +17,6 @@ batch without the earlier ones.
 Arguments are not checked, and nothing here waits.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence

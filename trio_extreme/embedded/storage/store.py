@@ -4,8 +4,6 @@ Rule 1: everything that changes the log is in this file.
 Rule 2: nothing here knows who the client is. `acl` checks rights before.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ node (DNS rebinding), and is then the `Host`. Programs use names too, such as th
 counts only in the requests of browsers.
 """
 
-from __future__ import annotations
-
 from ipaddress import ip_address
 from urllib.parse import urlsplit
 

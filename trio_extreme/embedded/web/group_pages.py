@@ -1,7 +1,5 @@
 """The pages that list groups, show their statistics and replay parked events (docs/internals/protocol.md, 5)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any

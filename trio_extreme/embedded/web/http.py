@@ -3,8 +3,6 @@
 A page is a function from a `PageRequest` to a `Response`, registered with `Web.add`.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import re
@@ -145,7 +143,7 @@ class Web:
         try:
             response = self._answer(request)
             assert isinstance(response, Response)
-        except (StorageError, NeverAnswered):
+        except StorageError, NeverAnswered:
             raise
         except Exception as error:  # noqa: BLE001 - `_report_bug` logs it
             return _report_bug(request, error)
@@ -157,7 +155,7 @@ class Web:
         try:
             response = self._answer(request)
             return response if isinstance(response, Response) else await response()
-        except (StorageError, NeverAnswered):
+        except StorageError, NeverAnswered:
             raise
         except Exception as error:  # noqa: BLE001 - `_report_bug` logs it
             return _report_bug(request, error)

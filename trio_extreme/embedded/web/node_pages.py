@@ -3,8 +3,6 @@
 See docs/internals/protocol.md, 5.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The pages that show and change projections (docs/internals/protocol.md, 5)."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial

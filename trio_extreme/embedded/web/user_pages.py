@@ -1,7 +1,5 @@
 """The pages that list and change users (docs/internals/protocol.md, 5)."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable
@@ -126,7 +124,7 @@ class UserPages:
     def _catch_errors(self, page: Callable[[PageRequest], Response], visit: PageRequest) -> Response:
         try:
             return page(visit)
-        except (_BadBody, InvalidArgument):
+        except _BadBody, InvalidArgument:
             # The pages construct `Credentials` to refuse a name or password that no client could log in with.
             return self._web.empty(self._version.web.bad_body)
         except Unwritable:
@@ -182,7 +180,7 @@ class _Body:
     def __init__(self, visit: PageRequest) -> None:
         try:
             document = json.loads(visit.request.body)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             document = None
         if not isinstance(document, dict):
             raise _BadBody

@@ -3,8 +3,6 @@
 `KeyQueues` warns of such a retry. It cannot refuse it, because removing a faulty function is also a valid repair.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from trio_extreme.listeners.handlers import CombinedHandlers, Handlers, has_own_call, ignore, without_own_wrappers

@@ -1,7 +1,5 @@
 """Listing, retrying and discarding dead letters. Any replica can, on a connection of its own."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

@@ -1,12 +1,9 @@
 """One replica's view of all dead letters of its listener: the checks at a takeover, the totals, and the requests."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from math import inf
 from time import time
-from typing import TypeVar
 
 import trio
 
@@ -21,7 +18,6 @@ from trio_extreme.net.reminders import Reminder
 
 logger = logging.getLogger("trio_extreme.listeners")
 
-T = TypeVar("T")
 
 NEEDS_STORE = (
     "DeadLetter() needs SqliteCheckpoints, PostgresCheckpoints, or the store for SQLAlchemy or Django with one of "
@@ -126,7 +122,7 @@ class DeadLetterMonitor:
                 f"{min(others)!r}: run it with the previous key until they are handled{_OTHER_REMEDIES}"
             )
 
-    async def intervene(self, action: Callable[[Session], Awaitable[T]]) -> T:
+    async def intervene[T](self, action: Callable[[Session], Awaitable[T]]) -> T:
         """Look at the entries or change them, on a connection of its own."""
         if self.store is None:
             raise InvalidArgument(f"{self._who} has no dead letters: {NEEDS_STORE}")

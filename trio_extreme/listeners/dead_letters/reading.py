@@ -1,7 +1,5 @@
 """Reading the event of a dead letter again."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 

@@ -4,8 +4,6 @@ A standby or a paused listener makes no other request, so it would look healthy 
 listener keeps running, because the permission may be granted before then.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 That happens to a program that has passed the position of its previous consumer as `start`.
 """
 
-from __future__ import annotations
-
 import logging
 
 from trio_extreme.listeners.sources.source import Source

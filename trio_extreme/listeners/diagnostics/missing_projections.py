@@ -3,8 +3,6 @@
 It also warns of an empty index whose category has a hyphen.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -4,8 +4,6 @@ The server does not say why it redelivers an event. But if this consumer has nei
 connection, a timeout is the only reason left. Servers up to 3.9 do not mark redeliveries, so nothing is logged there.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import OrderedDict
 

@@ -9,8 +9,6 @@ Rule 2: an event is counted by the thread that commits it, so an interruption ca
 Rule 3: only Trio's thread changes the listener's progress. As in any `Visit`, it trails the handler briefly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol, cast
 

@@ -1,7 +1,5 @@
 """Estimates how long the queued events of each key will take. No cost grows with the length of a backlog."""
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from collections.abc import Hashable, Mapping
 from statistics import median_high

@@ -4,8 +4,6 @@ The text of a checkpoint, with the event's id, costs more than a short handler. 
 only `load` can tell when a text was made. During a list of events, the text is therefore made when `load` asks for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from math import inf

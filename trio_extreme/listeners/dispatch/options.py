@@ -1,7 +1,5 @@
 """The checked arguments of a `Listener`, which its runner and the parts of each run share."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass
 from typing import Any

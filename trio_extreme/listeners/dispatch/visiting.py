@@ -4,8 +4,6 @@ It serves listeners without `batch` whose store need not be called from Trio's t
 `MemoryCheckpoints`, and `SqliteCheckpoints` with the chains of `chained_transactions.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import takewhile
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Logs the whole exception of a handler, for those who ask for it. Its message may quote the data of an event."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Any

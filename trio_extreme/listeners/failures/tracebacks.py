@@ -1,7 +1,5 @@
 """Formats the traceback of a handler's error for the log, without anything that may quote the data of an event."""
 
-from __future__ import annotations
-
 from traceback import format_tb, walk_tb
 from types import TracebackType
 

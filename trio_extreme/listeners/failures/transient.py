@@ -1,7 +1,5 @@
 """Events whose transaction keeps failing for a reason that should pass, such as a timeout."""
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Recognizes the error of a handler that has waited for another listener, which the same shutdown has ended."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import trio

@@ -1,7 +1,5 @@
 """The advisory locks of one replica. They are all on one connection, and end with it."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession

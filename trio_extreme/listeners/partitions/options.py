@@ -1,7 +1,5 @@
 """The arguments of a listener with partitions, and their checks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass

@@ -14,8 +14,6 @@ Rule 6: during a halt, nobody has a share. A replica looks again between taking 
 complete as soon as all partitions are free.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from trio_extreme.listeners.layouts import SINGLE, Layout

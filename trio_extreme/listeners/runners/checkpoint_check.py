@@ -3,8 +3,6 @@
 The listener's own `Guard` is not enough: it may be paused or on standby, or only another process may run it.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import trio

@@ -5,8 +5,6 @@ this order: for another log, for the reset of a projection, and for a gap. Only 
 reconnect need the server.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -9,8 +9,6 @@ stalled, and while the application reads the status. A standby counts one page i
 After a failed request, the last count is only a lower bound, so a lag of 0 is reported as unknown.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The requests with which other tasks halt a listener: a pause, a patch or a rebuild. They outlast its runs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """The graceful stop of one listener: it finishes its current events, and is cancelled after `grace` seconds."""
 
-from __future__ import annotations
-
 import logging
 
 import trio

@@ -3,8 +3,6 @@
 A version that cannot be read is left out, because it may belong to another team. The callers name such schemas.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from contextlib import suppress

@@ -9,8 +9,6 @@ Rule 3: after any other end, the patch continues from its last event, so the han
 Rule 4: each server must have the log of the checkpoint, or the handler would get events that the listener never had.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any

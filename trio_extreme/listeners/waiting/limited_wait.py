@@ -3,8 +3,6 @@
 The asyncio and blocking APIs call this too, because their limit must also cover the opening of the connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 

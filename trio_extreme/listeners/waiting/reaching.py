@@ -5,17 +5,13 @@ Rule 2: only the oldest waiter asks the store and the server, for all of them. W
 Rule 3: an answer of the store releases only the waiters that came before the question, because of rebuilds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from heapq import heapify, heappop, heappush
 from math import inf
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import trio
-
-T = TypeVar("T")
 
 
 class Waiter:
@@ -127,7 +123,7 @@ class Waiters:
             heappop(self.heap)
 
 
-class SharedCall(Generic[T]):
+class SharedCall[T]:
     """Gives each caller the result of a call that begins after it has asked. Those who wait together share one."""
 
     def __init__(self, function: Callable[[], Awaitable[T]]) -> None:

@@ -5,13 +5,10 @@ at which one task looks every second. An event costs no timer and no look at the
 table is empty.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager, contextmanager
 from datetime import UTC, datetime, timedelta
-from typing import TypeAlias, TypeVar
 
 import trio
 
@@ -20,9 +17,8 @@ from trio_extreme.net.reminders import Reminder
 
 logger = logging.getLogger("trio_extreme.listeners")
 
-T = TypeVar("T")
 
-_Entry: TypeAlias = tuple[str, object]
+type _Entry = tuple[str, object]
 """The words that follow "waits for", and the subject of their `{}`. They are joined only for the log."""
 
 HANDLER = "its handler of {}"
@@ -94,7 +90,7 @@ class Waits:
             self._probes.remove(probe)
 
     @asynccontextmanager
-    async def around(self, manager: AbstractAsyncContextManager[T], entering: str, leaving: str) -> AsyncIterator[T]:
+    async def around[T](self, manager: AbstractAsyncContextManager[T], entering: str, leaving: str) -> AsyncIterator[T]:
         """Use a context manager, and count entering and leaving it as waits."""
         with ExitStack() as wait:
             wait.enter_context(self.of(entering))

@@ -1,7 +1,5 @@
 """The two ways to interrupt a listener's task while it waits: to make it stop, and to give it other work."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from math import inf

@@ -4,8 +4,6 @@
 of different enums or named tuples can be equal. No text here shows a value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set as AbstractSet
 from dataclasses import fields, is_dataclass
 from datetime import UTC, datetime
@@ -68,7 +66,7 @@ class Comparison:
             read = read - _EPOCH
         try:
             return bool(written == read)
-        except (TypeError, ValueError, RuntimeError):
+        except TypeError, ValueError, RuntimeError:
             return type(written) is type(read) and self._writes_the_same()
 
 

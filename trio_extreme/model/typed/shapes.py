@@ -4,8 +4,6 @@ A shape holds no validator or serializer of the user, so looking at values throu
 where they are, as hooks. A kind of schema that is not known here is `Untyped`: nothing is checked or changed in it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import date, datetime, time, timedelta
@@ -13,13 +11,13 @@ from decimal import Decimal
 from enum import Enum, auto
 from functools import partial
 from sys import maxsize
-from typing import Any, TypeAlias
+from typing import Any
 from uuid import UUID
 
-Schema: TypeAlias = Mapping[str, Any]
+type Schema = Mapping[str, Any]
 """A part of pydantic's core schema."""
 
-Path: TypeAlias = tuple[str | int, ...]
+type Path = tuple[str | int, ...]
 """Keys and indexes that lead into JSON."""
 
 
@@ -329,7 +327,7 @@ def _validator(schema: Any, config: Any) -> Any:
 def _reads(validator: Any, data: bytes) -> bool:
     try:
         validator.validate_json(data, strict=False)
-    except (ValueError, NotImplementedError):
+    except ValueError, NotImplementedError:
         return False
     return True
 

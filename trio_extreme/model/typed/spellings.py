@@ -4,8 +4,6 @@
 class have no other keys at all, `Converter` lets pydantic prove that, which costs nearly nothing.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from itertools import groupby, takewhile
@@ -34,7 +32,7 @@ class Spellings:
             return
         try:
             found = list(follow([parse(data)], 0, [self._shape], self._ways))
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise Misread("its keys cannot be checked, because it is nested too deeply or is not UTF-8") from None
         for parent, key, readers in found:
             if isinstance(parent[key], dict):
@@ -95,7 +93,7 @@ def _tree(words: list[list[str]]) -> str:
     for _, group in groupby(sorted(words), lambda word: word[:1]):
         alike = list(group)
         # The words are sorted, so all share what the first and the last one share.
-        shared = sum(takewhile(bool, map(eq, alike[0], alike[-1])))
+        shared = sum(takewhile(bool, map(eq, alike[0], alike[-1], strict=False)))
         rest = "" if alike[0] == alike[-1] else _tree([word[shared:] for word in alike])
         branches.append("".join(alike[0][:shared]) + rest)
     return f"(?:{'|'.join(branches)})"

@@ -1,7 +1,5 @@
 """Stored JSON beside the shape of the class that reads it: parsing it without rounding, and following it inwards."""
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -3,8 +3,6 @@
 `check_written` uses this for `NewEvent.of`, which accepts other differences, such as a masked secret.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence, Set as AbstractSet
 from enum import Enum
 from typing import Any

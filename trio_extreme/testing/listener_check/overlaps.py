@@ -1,7 +1,5 @@
 """Lets two calls of a handler overlap, for `disturbances.py`. With a store, locks decide how they interleave."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from copy import copy
 

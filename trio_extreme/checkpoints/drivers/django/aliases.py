@@ -6,8 +6,6 @@ Rule 2: partitions run in whichever worker thread is free, and the store cannot 
 connections. So the store's connection takes them along, and closes them when it is closed.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress

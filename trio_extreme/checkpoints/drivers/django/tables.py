@@ -3,8 +3,6 @@
 Migrations must leave these tables alone, because they would rename or alter a table that an older version still serves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any

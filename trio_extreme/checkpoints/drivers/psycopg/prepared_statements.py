@@ -10,17 +10,15 @@ Rule 4: what `setup` has prepared must stay. In such a session psycopg prepares 
 Rule 5: rule 3 also drops what a handler has prepared. So short queues use no names until psycopg would have its own.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
-from typing import Any, TypeAlias
+from typing import Any
 
 import psycopg
 from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
 
-Shape: TypeAlias = tuple[bytes, tuple[int, ...]]
+type Shape = tuple[bytes, tuple[int, ...]]
 """The text of a statement, and the types of its parameters."""
 
 # A pipeline rejects a text with several statements. Other kinds of statements make psycopg drop its prepared

@@ -7,15 +7,12 @@ Rule 1: a step never blocks, so it is harmless to take one although the socket i
 Rule 2: steps are taken to their end. They find out by themselves that the connection is lost.
 """
 
-from __future__ import annotations
-
 import selectors
 import socket
 from collections.abc import Generator
 from contextlib import suppress
-from typing import TypeAlias
 
-Steps: TypeAlias = Generator[int, int, None]
+type Steps = Generator[int, int]
 """They yield the events of `selectors` to wait for."""
 
 LONGEST_WAIT = 0.1

@@ -4,8 +4,6 @@ The event `do_connect` is of no use for that. SQLAlchemy 2.0 shares the event's 
 listener that connects by itself would skip the program's later listeners. So the dialect's `connect` is wrapped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

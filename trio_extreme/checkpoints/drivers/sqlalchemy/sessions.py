@@ -10,8 +10,6 @@ Rule 4: a statement for the store's engine runs on the store's connection. A ses
 never kept, because only its own commit completes the transaction there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from operator import attrgetter

@@ -3,8 +3,6 @@
 Only the tables of the metadata's own schema belong to the version. The others are there for joins and foreign keys.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import sqlalchemy

@@ -11,8 +11,6 @@ Rule 4: a build checks for a deadlock once in each wait, after `deadlock_timeout
 check, so rule 2 lets `setup` run only if the build does not wait, or has that check behind it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

@@ -4,8 +4,6 @@ A transaction holds a lock on each table that it has written to, even through a 
 expensive, so only a listener's first transactions are checked.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 

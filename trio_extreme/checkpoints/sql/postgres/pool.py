@@ -12,8 +12,6 @@ Rule 6: if a new connection has to run all of `setup`, which can wait for any re
 Rule 7: retries that will probably fail get a quarter of the pool, and a quarter of each listener's limit.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager, nullcontext, suppress

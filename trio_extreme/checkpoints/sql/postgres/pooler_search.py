@@ -10,8 +10,6 @@ Rule 4: the result counts until a connection to the address is lost, and for at 
 a process with few requests would wait for a search in each of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from math import inf
 

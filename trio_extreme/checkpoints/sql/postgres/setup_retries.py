@@ -9,14 +9,11 @@ Rule 4: each attempt has a new connection, because a rollback does not undo stat
 Rule 5: an attempt that gives way to an index build requests no lock (`index_builds.py`), so only the pause doubles.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TypeAlias, TypeVar
 
 import trio
 
@@ -26,7 +23,6 @@ from trio_extreme.net.reminders import Reminder
 
 logger = logging.getLogger("trio_extreme.listeners")
 
-T = TypeVar("T")
 
 _PAUSE_PER_LIMIT = 2
 _LONGEST_PAUSE_FOR_BUILD = 5.0
@@ -40,7 +36,7 @@ _HOLDERS = """
         AND lower(relname) = ANY (string_to_array(%s, '"'))
 """
 
-ChooseLimit: TypeAlias = Callable[[Connection], float]
+type ChooseLimit = Callable[[Connection], float]
 """Returns the limit for the lock requests of one attempt, in seconds. It blocks."""
 
 
@@ -84,7 +80,7 @@ def first_limit(_: Connection) -> float:
 _blocked = trio.lowlevel.RunVar[dict[tuple[str, str], _Retries]]("trio_extreme blocked setups")
 
 
-async def until_set_up(attempt: Callable[[ChooseLimit], Awaitable[T]], store: object, longest: float) -> T:
+async def until_set_up[T](attempt: Callable[[ChooseLimit], Awaitable[T]], store: object, longest: float) -> T:
     """Call `attempt` with a growing limit until it does not raise `SetupGaveWay`. `longest` is half of `timeout`."""
     reminder = Reminder()
     try:

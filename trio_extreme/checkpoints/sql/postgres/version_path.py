@@ -5,8 +5,6 @@ Rule 2: extensions are on the path where rule 1 allows it. If PostgreSQL does no
 silently uses those of `text`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

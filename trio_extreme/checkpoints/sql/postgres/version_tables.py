@@ -1,7 +1,5 @@
 """Finds out where the tables of a version's `setup` are, for `VersionSetup`. All functions with a connection block."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 

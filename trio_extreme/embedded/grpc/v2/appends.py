@@ -3,8 +3,6 @@
 The node has the faults of servers too, so that clients can test their guards. Each is noted where it happens.
 """
 
-from __future__ import annotations
-
 from typing import Any
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """The errors of protocol v2, in the words of the servers. Their reason and details travel in a binary trailer."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """The properties of a record, as the JSON metadata that reads return for it."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Mapping

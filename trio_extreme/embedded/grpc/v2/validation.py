@@ -1,9 +1,7 @@
 """Checks the requests of protocol v2 as servers do. Each function raises `CallFailed` for an invalid one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import Any, TypeAlias
+from typing import Any
 from uuid import UUID
 
 from trio_extreme.embedded.grpc.errors import handler_failed
@@ -12,7 +10,7 @@ from trio_extreme.embedded.storage.metadata import META
 from trio_extreme.embedded.storage.store import SOFT_DELETED, TOMBSTONED
 from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS
 
-_Problems: TypeAlias = Iterator[tuple[str, str]]
+type _Problems = Iterator[tuple[str, str]]
 """The field and a sentence for each problem."""
 
 _CAPITALS = {

@@ -4,8 +4,6 @@ As on servers, `$projections-$all` records which projections exist, and the last
 definition of one. Clients read a projection's query there, because gRPC has no method for it.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -157,7 +155,7 @@ def read_definition(store: Store, name: str) -> Definition | None:
         if record.type == TYPE:
             try:
                 return _parse_definition(json.loads(record.event.data), record.number)
-            except (ValueError, LookupError, TypeError, RecursionError):
+            except ValueError, LookupError, TypeError, RecursionError:
                 continue
     return None
 

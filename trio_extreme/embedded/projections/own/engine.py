@@ -4,8 +4,6 @@ In a process of its own, a query cannot stall or crash the node, and the engine'
 time of the whole process, counts only the query. The process stores nothing: if it dies, the next one continues.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess
@@ -135,7 +133,7 @@ class Engine:
         await trio.lowlevel.checkpoint_if_cancelled()
         try:
             failure, results, notes = map(json.loads, lines)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             self._stop()
             return Answer([], _DIED)
         return Answer(results, None if failure is None else _explain(failure), notes)

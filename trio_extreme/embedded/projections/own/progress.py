@@ -5,8 +5,6 @@ and nothing is emitted twice. Without output, a checkpoint is written now and th
 changed states.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -49,7 +47,7 @@ def read_signature(record: Record) -> Signature | None:
     """Return the signature of an event, or None if no projection wrote it."""
     try:
         return Signature(*map(int, json.loads(record.event.metadata)["$v"].split(":")))
-    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+    except ValueError, LookupError, TypeError, AttributeError, RecursionError:
         return None
 
 

@@ -1,7 +1,5 @@
 """One projection of a user: its status, and the commands that change it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """One run of a query: from a checkpoint until the projection is stopped, changed or faulted."""
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Sequence

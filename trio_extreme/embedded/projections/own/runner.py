@@ -4,8 +4,6 @@ Rule: commands and restarts do not wait for the engine. They replace a projectio
 for a run that has ended is dropped.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 
@@ -31,7 +29,7 @@ async def compile_query(engine: Engine, query: str) -> Plan | Fault:
         return Plan(**results[0]) if error is None else Fault(error)
     except Fault as fault:
         return fault
-    except (TypeError, LookupError):
+    except TypeError, LookupError:
         return Fault("the query has changed how JSON is written")
 
 

@@ -3,12 +3,10 @@
 A tag is the position of the last handled event, in the form that servers write into metadata.
 """
 
-from __future__ import annotations
-
 import json
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from typing import Any, NamedTuple, NoReturn, TypeAlias
+from typing import Any, NamedTuple, NoReturn
 
 from trio_extreme.embedded.projections.own.definition import Fault, Plan
 from trio_extreme.embedded.requests.acl import ALL_STREAM
@@ -18,7 +16,7 @@ from trio_extreme.embedded.storage.reading import read_forward, resolve
 from trio_extreme.embedded.storage.records import JSON, LINK_TYPE, METADATA_TYPE, WIDE_TOMBSTONE, LogPosition, Record
 from trio_extreme.embedded.storage.store import Store
 
-Tag: TypeAlias = dict[str, Any]
+type Tag = dict[str, Any]
 
 PAGE = 250
 """Records that are read at a time."""
@@ -181,7 +179,7 @@ def _has_invalid_json(event: Record) -> bool:
         return False
     try:
         _STRICT_JSON.decode(message.data.decode(errors="replace"))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return True
     return False
 

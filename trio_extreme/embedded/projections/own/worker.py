@@ -5,8 +5,6 @@ each request is two lines: its head, and the argument of its order. Each answer 
 null, the results, and the notes for the log.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import json
 import sys
