@@ -198,16 +198,48 @@ async def test_a_checkpoint_is_ahead_of_a_truncated_stream_that_never_had_events
             await anext(events)
 
 
-async def test_a_subscription_from_the_start_gets_them_with_the_next_event_at_the_latest(node, conn):
-    """Over gRPC, the stream looks like one that has never existed, which must not cost another read."""
+async def test_a_subscription_from_the_start_gets_them(node, conn):
     node.faults.delay_recreation()
     await conn.append(STREAM, new_events(3))
     async with conn.subscribe(STREAM) as events:
-        if node.settings.grpc:
-            assert await take_items(events, 2) == [StreamMissing(STREAM), CaughtUp()]
-            await trio.sleep(1)
-            await conn.append(STREAM, new_events(1))
-        assert await take(events, 3) == [1, 2, 3]
+        with trio.fail_after(2 * RECREATION_TIMEOUT):
+            assert await take(events, 3) == [1, 2, 3]
+        await conn.append(STREAM, new_events(2))
+        assert await take(events, 2) == [4, 5]
+
+
+async def test_a_consumer_with_short_waits_gets_them(node, conn):
+    node.faults.delay_recreation()
+    await conn.append(STREAM, new_events(1))
+    numbers = []
+    async with conn.subscribe(STREAM) as events:
+        for _ in range(20):
+            with trio.move_on_after(RECREATION_TIMEOUT / 10):
+                numbers += await take(events, 1)
+    assert numbers == [1]
+
+
+@pytest.mark.parametrize("stream", [STREAM, "never-written"])
+async def test_a_stream_that_stays_missing_is_not_polled(conn, stream):
+    async def count_frames(wait):
+        before = conn.statistics().frames_sent
+        with trio.move_on_after(600):
+            await wait()
+        return conn.statistics().frames_sent - before
+
+    heartbeats = await count_frames(trio.sleep_forever)
+    async with conn.subscribe(stream) as events:
+        await count_frames(partial(anext, events))
+        assert await count_frames(partial(anext, events)) <= heartbeats + 1
+
+
+async def test_the_first_event_of_a_new_stream_does_not_wait_for_that_read(conn):
+    async with conn.subscribe("new") as events:
+        assert await take_items(events, 2) == [StreamMissing("new"), CaughtUp()]
+        with trio.fail_after(RECREATION_TIMEOUT / 2):
+            await trio.sleep(RECREATION_TIMEOUT / 10)
+            await conn.append("new", new_events(1))
+            assert await take(events, 1) == [0]
 
 
 # --- listeners
@@ -222,12 +254,14 @@ async def test_a_listener_has_not_reached_what_it_cannot_read_yet(node, conn):
         assert seen.checkpoints == [1, 2, 3]
 
 
-async def test_a_listener_that_starts_at_that_moment_gets_the_new_events(node, conn):
+@pytest.mark.parametrize(("start", "expected"), [(None, [1, 2, 3]), (2, [2, 3])])
+async def test_a_listener_that_starts_at_that_moment_gets_the_new_events(node, conn, start, expected):
     node.faults.delay_recreation()
     seen = Seen()
     await conn.append(STREAM, new_events(3))
-    async with running(listen(conn, seen, STREAM, start=2)):
-        assert await seen.wait_for(2) == [2, 3]
+    async with running(listen(conn, seen, STREAM, start=start)):
+        with trio.fail_after(1):
+            assert await seen.wait_for(len(expected)) == expected
 
 
 async def test_a_patch_gets_the_new_events(node, conn):
