@@ -127,7 +127,7 @@ async def test_a_mailer_in_postgres_follows_the_error(tmp_path, dsn, stream, rem
     shop = Shop(tmp_path, "26.1")
     await shop.lose_orders(["old"], mailer)
     async with shop.serving("new 1", "new 2", "new 3") as conn:
-        with pytest.raises(CheckpointError, match=r"start= at the first event since the restore, and call rebuild"):
+        with pytest.raises(CheckpointError, match=r"after-a-restore\.md$"):
             await mailer(conn).run()
         if remedy == "recipe":
             exec(*blocks_of("after-a-restore", "python"), names := {})  # noqa: S102 - our own guide

@@ -148,7 +148,7 @@ def test_two_replicas_go_through_restarts_a_deploy_and_a_restore(reader, postgre
     reader.start_node("restored.db")
     reader.run_commands("import --restore")
     code, log = reader.run("replica")
-    assert (code, "call rebuild()" in log) == (1, True), log
+    assert (code, "after-a-restore.md" in log) == (1, True), log
 
     assert reader.run("rebuild") == (0, "")
     reader.wait_for_sales(reader.start("replica"), 1)

@@ -12,16 +12,12 @@ from collections.abc import Sequence
 from typing import Any, Literal
 
 from trio_extreme.errors import CheckpointBeyondEnd
+from trio_extreme.model.advice import AFTER_A_RESTORE
 from trio_extreme.model.events import Event
 from trio_extreme.model.notices import AheadOfServer
 from trio_extreme.reading.catch_up_position import CatchUpPosition
 from trio_extreme.reading.leaders_end import PastEnd
 from trio_extreme.reading.subscription import logger
-
-_REMEDY = (
-    "If the server was restored or reset, discard what you have built from its events, and subscribe again without "
-    "after=. To keep your state, and get only new events, pass start=END"
-)
 
 
 class PastEndPolicy:
@@ -73,5 +69,5 @@ class PastEndPolicy:
 
     def _error(self, notice: AheadOfServer) -> CheckpointBeyondEnd:
         error = CheckpointBeyondEnd(self._where, notice.ours, notice.servers_last)
-        error.args = (f"{error}. {_REMEDY}",)
+        error.args = (f"{error}. {AFTER_A_RESTORE}",)
         return error
