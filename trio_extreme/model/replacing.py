@@ -36,7 +36,7 @@ class Replaceable:
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
         # In each class, because `dataclass` overrides an inherited method.
-        cls.__replace__ = cls.replace  # type: ignore[method-assign, assignment]
+        cls.__replace__ = cls.replace  # type: ignore[method-assign]
 
     def __new__(cls, *_: object, **given: object) -> Self:
         self = super().__new__(cls)
