@@ -36,7 +36,7 @@ _MILLISECOND = timedelta(milliseconds=1)
 
 _SCHEMA = """
 CREATE TABLE events (commit_ INTEGER, prepare INTEGER, stream TEXT, number INTEGER, is_real INTEGER, created INTEGER,
-                     message BLOB);
+                     id BLOB, message BLOB);
 CREATE UNIQUE INDEX by_position ON events (commit_, prepare);
 CREATE UNIQUE INDEX by_number ON events (stream, number);
 """
@@ -102,8 +102,9 @@ class Backup(Source):
         commit = position.commit
         prepare = position.prepare
         message = ResolvedEvent(event=record, commit_position=commit, prepare_position=prepare).SerializeToString()
-        row = (commit, prepare, stream, number, event.type != PLACEHOLDER_TYPE, record.created_epoch, message)
-        self._database.execute("INSERT INTO events VALUES (?, ?, ?, ?, ?, ?, ?)", row)
+        is_real = event.type != PLACEHOLDER_TYPE
+        row = (commit, prepare, stream, number, is_real, record.created_epoch, event.id_bytes, message)
+        self._database.execute("INSERT INTO events VALUES (?, ?, ?, ?, ?, ?, ?, ?)", row)
 
     def finish(self) -> None:
         """Complete the log after the last line."""
@@ -143,6 +144,11 @@ class Backup(Source):
         """Return the last number that the backup has of a stream, even if the stream is deleted."""
         last: int | None = self._value("SELECT max(number) FROM events WHERE stream = ?", stream)
         return last
+
+    def has_original(self, event: Event) -> bool:
+        """Return whether an event of a target is in the backup, even if hidden. Renumbering only lowers numbers."""
+        query = "SELECT EXISTS (SELECT 1 FROM events WHERE stream = ? AND number >= ? AND id = ?)"
+        return bool(self._value(query, event.stream, event.number, event.id_bytes))
 
     def end_before_tombstone(self, stream: str) -> int:
         """Like `end_of`, but a hard delete does not count. Return -1 if the stream has no other event."""

@@ -20,6 +20,7 @@ from trio_extreme.copying.state.pair import Pair, find_pair, is_same_server
 from trio_extreme.copying.state.record import PROGRESS, Entry, Mark
 from trio_extreme.copying.state.stream_lists import EXPIRING, RENUMBERED, add_to_list
 from trio_extreme.copying.writing.conflicts import MERGE, Conflicts
+from trio_extreme.copying.writing.other_writes import OtherWrites
 from trio_extreme.copying.writing.placeholders import count_placeholders
 from trio_extreme.errors import CopyStopped
 from trio_extreme.model.metadata import is_metastream, stream_of
@@ -67,6 +68,10 @@ class Admission:
             raise CopyStopped(f"{SAME_SERVER}; check their addresses", PROGRESS)
         return pair, entry
 
+    def watch_writes(self, pair: Pair, entry: Entry | None) -> OtherWrites | None:
+        """Return the search for events of programs on the target, or None if the target may have some."""
+        return OtherWrites(pair.source, pair, entry) if isinstance(pair.source, Backup) and not self.merge else None
+
     async def _refuse_endless_placeholders(self, backup: Backup) -> None:
         """Raise `CopyStopped` for an event number that only an edited or damaged backup can have."""
         for stream in filter(self.selection.includes_events, backup.streams("", f"number > {_MOST_PLACEHOLDERS}")):
@@ -91,14 +96,16 @@ class Admission:
         renumbered, expiring = await _find_unlisted(pair) if is_unlisted else ([], [])
         pair.numbers.has_gaps |= bool(renumbered)
         await Conflicts(pair, self.selection, entry, self.merge).refuse()
+        if entry is not None and self.emitted and not entry.emitted:
+            entry.emitted = True
+            entry.ordered = False
+            entry.last = None
+        if other_writes := self.watch_writes(pair, entry):
+            await other_writes.refuse_at_start()
         for name, streams in ((RENUMBERED, renumbered), (EXPIRING, expiring)):
             await run_concurrently(partial(add_to_list, pair.target, name), streams)
         is_new = entry is None
         entry = entry or self._begin(pair)
-        if self.emitted and not entry.emitted:
-            entry.emitted = True
-            entry.ordered = False
-            entry.last = None
         if entry.first is None and (first := await pair.source.event_at(None)):
             entry.first = Mark.of(first)
         entry.selection = str(self.selection)

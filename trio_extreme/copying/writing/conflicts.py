@@ -144,7 +144,6 @@ class Conflicts:
         if event := _last_real_event(changes):
             await self._refuse_other_event(event)
             await self._refuse_other_end(changes)
-            await self._refuse_early_write(stream)
         current = await self._foreign_metadata(changes)
         if current is None or (self.merge and self.entry) or await self._has_lost_its_group(stream):
             return
@@ -154,19 +153,6 @@ class Conflicts:
                 f"stream {stream!r} was deleted or truncated on the target, and its event numbers cannot be reused"
             )
             raise CopyStopped(f"{problem}; copy to an empty server{remedy}", stream)
-
-    async def _refuse_early_write(self, stream: str) -> None:
-        """Refuse a first restore after a program has written. A translated checkpoint would be past those events."""
-        pair = self.pair
-        if not isinstance(pair.source, Backup) or self.merge or pair.record.entries or stream.startswith("$"):
-            return
-        if await pair.source.last_number(stream) is None:
-            raise CopyStopped(
-                f"the server already has stream {stream!r}, which the backup lacks. Listeners and groups on $all that "
-                "continue at the end of the backup would miss its events: stop your programs, and restore to an empty "
-                f"server. If they need none of the server's own streams, use {MERGE}",
-                stream,
-            )
 
     async def _has_lost_its_group(self, stream: str) -> bool:
         """Return whether this stream holds the parked events of a group that does not exist on the target.
