@@ -114,8 +114,7 @@ def test_projections_are_stopped_started_and_deleted(move):
 @pytest.mark.long
 def test_another_configuration_of_a_standard_projection_is_a_difference(move):
     move.old.append("$projections-$by_category", NewEvent.json("Other", {"enabled": True, "query": "last\r\n-"}))
-    assert "is configured otherwise" in move.mend()[0]
-    assert list(move.check()) == ["$projections-$by_category"]
+    assert_mended(move, "$projections-$by_category", "order-1")
 
 
 @pytest.mark.long

@@ -80,7 +80,7 @@ async def _measure_lag(connection: Connection, position: str) -> dict[str, int] 
 
 async def read_query(admin: Admin, name: str) -> dict[str, Any]:
     """Return the query of a projection as JSON. It is None for a standard one, and if the server has stored none."""
-    if name in projections._STANDARD:  # noqa: SLF001 - not part of the public interface
+    if name in projections.STANDARD_QUERIES:
         return {"query": None, "standard": True}
     definition = await admin._sender.send(projections.read_definition(name), None)  # noqa: SLF001 - Admin has no method for it
     return {"query": None} if definition is None else {"query": definition.query, "emit": definition.emit}

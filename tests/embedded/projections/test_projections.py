@@ -24,7 +24,7 @@ from tests.embedded.raw_client import (
     subscribe,
 )
 from trio_extreme.embedded import User, open_node, run_inline
-from trio_extreme.embedded.projections.links import category_of
+from trio_extreme.embedded.projections.configuration import Configuration
 from trio_extreme.embedded.projections.standard import DELAY, STEP, StandardProjections
 from trio_extreme.embedded.storage.reading import StreamResult
 from trio_extreme.embedded.storage.records import LogPosition, make_event, make_record
@@ -96,7 +96,7 @@ def log_of(server):
     [("people-1", "people"), ("a-b-c", "a"), ("a-", "a"), ("people", None), ("-1", None), ("$sys-1", None), ("", None)],
 )
 def test_the_category_is_the_name_before_the_first_dash(stream, category):
-    assert category_of(stream) == category
+    assert Configuration().category_of(stream) == category
 
 
 def test_system_streams_and_the_projections_own_links_are_ignored(server):

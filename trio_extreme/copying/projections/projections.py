@@ -97,8 +97,10 @@ async def read_projections(side: Source) -> list[Projection]:
     creations = await read_registry(side)
     # Servers register their standard projections too, and take the number of a creation for the id.
     are_ids = any(name.startswith("$") for name in creations)
+    names = sorted(name for name in creations if name and not name.startswith("$"))
+    separator = await _read_separator(side) if names else ""
     projections = []
-    for name in sorted(name for name in creations if name and not name.startswith("$")):
+    for name in names:
         stored = await side.last_object(DEFINITIONS + name)
         creation = creations[name]
         checkpoints = await side.read(f"{DEFINITIONS}{name}-checkpoint", None, 1, backwards=True)
@@ -106,8 +108,14 @@ async def read_projections(side: Source) -> list[Projection]:
         # Admins can write anything to these streams, and no server would run it.
         with suppress(LookupError, TypeError, AttributeError):
             if stored["mode"] == "Continuous" and not stored.get("deleted"):
-                projections.append(_parse(name, stored, own_id, creation.created, has_run=bool(checkpoints)))
+                projections.append(_parse(name, stored, own_id, creation.created, separator, has_run=bool(checkpoints)))
     return projections
+
+
+async def _read_separator(side: Source) -> str:
+    """Return the character that follows the category in the name of a stream. It ends the query of `$by_category`."""
+    query = (await side.last_object(f"{DEFINITIONS}$by_category")).get("query")
+    return str(query or "-").strip()[-1:]
 
 
 async def has_lost_projections(side: Source) -> bool:
@@ -129,11 +137,13 @@ def is_engine_2(stored: Mapping[str, Any]) -> bool:
     return stored.get("engineVersion") not in (None, 0, 1)
 
 
-def _parse(name: str, stored: dict[str, Any], id: str | None, created: datetime, *, has_run: bool) -> Projection:
+def _parse(
+    name: str, stored: dict[str, Any], id: str | None, created: datetime, separator: str, *, has_run: bool
+) -> Projection:
     sources: dict[str, Any] = stored.get("sourceDefinition") or {"allStreams": True}
     streams = [*(sources.get("streams") or ()), *(f"$ce-{category}" for category in sources.get("categories") or ())]
     # Other streams of links, such as `$et-Placed`, can lead anywhere.
-    prefixes = [f"{one[4:]}-" if one.startswith("$ce-") else "" for one in streams if one.startswith("$")]
+    prefixes = [one[4:] + separator if one.startswith("$ce-") else "" for one in streams if one.startswith("$")]
     return Projection(
         name,
         str(stored["query"]),

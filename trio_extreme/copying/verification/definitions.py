@@ -9,6 +9,7 @@ from typing import Any
 
 from trio_extreme.admin.deploying import normalize_query
 from trio_extreme.admin.details import ProjectionDetails
+from trio_extreme.admin.projections import STANDARD_QUERIES
 from trio_extreme.copying.projections.projections import DEFINITIONS, is_engine_2, read_registry
 from trio_extreme.copying.reading.backup import Backup
 from trio_extreme.copying.reading.servers import Server, Source
@@ -18,13 +19,15 @@ from trio_extreme.copying.verification.mismatch import Mismatch, describe_absenc
 from trio_extreme.errors import ProjectionsNotRunning, TrioExtremeError
 
 STANDARD = {
-    "$by_category": ("$ce-", "first -"),
-    "$by_correlation_id": ("$bc-", '{"correlationIdProperty":"$correlationId"}'),
-    "$by_event_type": ("$et-", ""),
-    "$stream_by_category": ("$category-", "first -"),
-    "$streams": ("$streams", ""),
+    "$by_category": "$ce-",
+    "$by_correlation_id": "$bc-",
+    "$by_event_type": "$et-",
+    "$stream_by_category": "$category-",
+    "$streams": "$streams",
 }
-"""The standard projections: the prefix of the streams that each writes, and its usual configuration."""
+"""The standard projections, each with the prefix of the streams that it writes."""
+
+_NO_POSITION = ("", "C:0/P:-1")
 
 _TUNING = {
     "checkpointsDisabled": False,
@@ -47,10 +50,12 @@ class Definition:
     stored: Mapping[str, Any]
     is_enabled: bool
     is_faulted: bool = False
+    #: False if it is known to have handled no event.
+    may_have_run: bool = True
 
     @property
     def query(self) -> str:
-        return str(self.stored.get("query") or (STANDARD[self.name][1] if self.name in STANDARD else ""))
+        return str(self.stored.get("query") or STANDARD_QUERIES.get(self.name, ""))
 
     @property
     def emits(self) -> bool:
@@ -123,7 +128,9 @@ async def _read_definition(
     details = (listed or {}).get(name)
     is_enabled = bool(stored.get("enabled"))
     if details is not None:
-        return Definition(name, stored, is_enabled or details.is_running, details.is_faulted)
+        is_enabled |= details.is_running
+        may_have_run = is_enabled or details.position not in _NO_POSITION
+        return Definition(name, stored, is_enabled, details.is_faulted, may_have_run)
     if name not in STANDARD:
         is_stored = "handlerType" in stored and not stored.get("deleted")
         return Definition(name, stored, is_enabled) if is_stored else None
@@ -132,7 +139,7 @@ async def _read_definition(
     if stored:
         return Definition(name, stored, is_enabled)
     # An embedded node stores nothing about a standard projection that nobody has changed.
-    has_written = isinstance(side, Backup) and side.streams(STANDARD[name][0])
+    has_written = isinstance(side, Backup) and side.streams(STANDARD[name])
     return Definition(name, stored, is_enabled=True) if has_written else None
 
 

@@ -65,7 +65,9 @@ class ProjectionService:
         if options.WhichOneof("emit_option") is None:
             raise handler_failed()
         with _as_status(core, options.name):
-            await self._projections.update(options.name, call.identity, options.query, emits=options.emit_enabled)
+            await self._projections.update(
+                options.name, call.identity, options.query, emits=options.emit_enabled, handler_type="JS"
+            )
         await _confirm(core, call)
 
     async def delete(self, core: Core, call: Call) -> None:

@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from typing import NamedTuple
 from uuid import UUID
 
+from trio_extreme.embedded.projections.configuration import Configuration
 from trio_extreme.embedded.storage.metadata import META, parse_metadata
 from trio_extreme.embedded.storage.reading import EventResult, link_target, read_event
 from trio_extreme.embedded.storage.records import DELETED_TYPE, JSON, LINK_TYPE, METADATA_TYPE, WIDE_TOMBSTONE, Record
@@ -79,9 +80,9 @@ def find_source(store: Store, record: Record) -> Source | None:
     return Source(record, event, owner, deletes)
 
 
-def read_correlation_id(metadata: bytes) -> str | None:
+def read_correlation_id(metadata: bytes, key: str = "$correlationId") -> str | None:
     """Return the correlation id as the text that projections make of it."""
-    value = _read_member(metadata, "$correlationId")
+    value = _read_member(metadata, key)
     if isinstance(value, str) and _ISO_TIME.fullmatch(value):
         # Their parser takes it for a time, which .NET then writes in its own way.
         with suppress(ValueError):
@@ -103,22 +104,22 @@ def _read_member(metadata: bytes, key: str) -> object:
     return document.get(key) if isinstance(document, dict) else None
 
 
-def _streams(source: Source, _store: Store) -> Link | None:
+def _streams(source: Source, _store: Store, _configuration: Configuration) -> Link | None:
     record = source.record
     return Link(STREAMS, f"0@{record.stream}") if record.number == 0 else None
 
 
-def _stream_by_category(source: Source, _store: Store) -> Link | None:
+def _stream_by_category(source: Source, _store: Store, configuration: Configuration) -> Link | None:
     record = source.record
-    category = category_of(record.stream)
+    category = configuration.category_of(record.stream)
     if record.number != 0 or category is None:
         return None
     return Link(_CATEGORY + category, record.stream, type=REFERENCE_TYPE)
 
 
-def _by_category(source: Source, store: Store) -> Link | None:
+def _by_category(source: Source, store: Store, configuration: Configuration) -> Link | None:
     stream = source.owner if source.deletes or store.version.categorizes_metadata else source.record.stream
-    category = category_of(stream)
+    category = configuration.category_of(stream)
     if category is None:
         return None
     event = source.event
@@ -133,7 +134,7 @@ def _by_category(source: Source, store: Store) -> Link | None:
     return Link(_BY_CATEGORY + category, target, extra)
 
 
-def _by_event_type(source: Source, store: Store) -> Link | None:
+def _by_event_type(source: Source, store: Store, _configuration: Configuration) -> Link | None:
     record = source.record
     if record.type == LINK_TYPE:
         return None
@@ -144,20 +145,21 @@ def _by_event_type(source: Source, store: Store) -> Link | None:
     return Link(_BY_TYPE + record.type, target)
 
 
-def _by_correlation_id(source: Source, store: Store) -> Link | None:
+def _by_correlation_id(source: Source, store: Store, configuration: Configuration) -> Link | None:
     record = source.record
     metadata = b"" if record.type == LINK_TYPE else record.event.metadata
-    correlation = read_correlation_id(metadata)
+    key = configuration.correlation_key
+    correlation = read_correlation_id(metadata, key)
     if correlation is None:
-        if _read_member(metadata, "$correlationId") is not None:
-            raise CannotLink(f"the $correlationId of {record.number}@{record.stream} is an object or a list")
+        if _read_member(metadata, key) is not None:
+            raise CannotLink(f"the {key} of {record.number}@{record.stream} is an object or a list")
         return None
     written = datetime.fromtimestamp(record.written / 1_000_000, UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
     target = f"{_number(record, store)}@{record.stream}"
     return Link(_BY_CORRELATION + correlation, target, {"$eventTimestamp": written})
 
 
-MAKE_LINK: Mapping[str, Callable[[Source, Store], Link | None]] = {
+MAKE_LINK: Mapping[str, Callable[[Source, Store, Configuration], Link | None]] = {
     "$streams": _streams,
     "$stream_by_category": _stream_by_category,
     "$by_category": _by_category,
@@ -165,12 +167,6 @@ MAKE_LINK: Mapping[str, Callable[[Source, Store], Link | None]] = {
     "$by_correlation_id": _by_correlation_id,
 }
 """For each projection, in the order that servers list them, a function that returns its link for an event."""
-
-
-def category_of(stream: str) -> str | None:
-    """Return the part of a stream's name before the first dash, if there is one."""
-    category, dash, _ = stream.partition("-")
-    return category if dash and category and not stream.startswith("$") else None
 
 
 def _number(event: Record, store: Store) -> int:

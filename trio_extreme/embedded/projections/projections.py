@@ -210,9 +210,17 @@ class Projections:
         if WIDE_TOMBSTONE in (self._store.last_number(STREAM + name), self._store.last_number(REGISTRY)):
             raise CommandRefused(Refusal.FAILED, "The stream of the projection's definition is deleted.")
 
-    async def update(self, name: str, user: Identity | None, query: str, *, emits: bool | None) -> None:
+    async def update(
+        self, name: str, user: Identity | None, query: str, *, emits: bool | None, handler_type: str | None
+    ) -> None:
         """Replace a query, and with `emits` the right to emit. If it cannot be compiled, the projection is faulted."""
-        self._find_own(name, user)
+        if isinstance(self._find_for(name, user), ProjectionState):
+            await self._wait_unpaused()
+            # A restart meanwhile has replaced the state.
+            state = self.standard.state(name)
+            assert state is not None
+            self.standard.update(state, query, emits=emits, handler_type=handler_type)
+            return
         _check_engine()
         compiled = await compile_query(self._host.engine, query)
         await self._wait_unpaused()
@@ -287,7 +295,7 @@ class Projections:
     def _find_own(self, name: str, user: Identity | None) -> Projection:
         found = self._find_for(name, user)
         if isinstance(found, ProjectionState):
-            raise CommandRefused(Refusal.FAILED, "The standard projections cannot be updated or deleted.")
+            raise CommandRefused(Refusal.FAILED, "The standard projections cannot be deleted.")
         return found
 
 

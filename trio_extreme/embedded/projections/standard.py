@@ -170,7 +170,7 @@ class StandardProjections:
                     continue
                 state.processed += 1
                 try:
-                    link = MAKE_LINK[state.name](source, self._store)
+                    link = MAKE_LINK[state.name](source, self._store, state.configuration)
                 except CannotLink as error:
                     state.is_enabled = False
                     state.fault = str(error)
@@ -215,11 +215,28 @@ class StandardProjections:
     def enable(self, state: ProjectionState) -> None:
         """Let a projection continue at its position."""
         if not state.is_enabled:
-            state.is_enabled = True
-            state.fault = ""
+            state.configure()
+            state.is_enabled = not state.fault
             state.written += 1
             state.version = state.written
             self._store_state(state)
+
+    def update(self, state: ProjectionState, query: str, *, emits: bool | None, handler_type: str | None) -> None:
+        """Replace the query of a projection, which keeps its position and its links. An invalid query faults it."""
+        is_meant_to_run = state.is_enabled or bool(state.fault)
+        state.query = query
+        if emits is not None:
+            state.emits = emits
+        if handler_type and self._store.version.updates_handler_type:
+            state.is_native = handler_type.startswith("native:")
+        state.configure()
+        state.is_enabled = is_meant_to_run and not state.fault
+        if state.fault:
+            state.position = self.position_of(state)
+            state.checkpoint = state.position
+        state.written += 1
+        state.version = state.written
+        self._store_state(state)
 
     def disable(self, state: ProjectionState) -> None:
         """Stop a projection. It keeps its position."""

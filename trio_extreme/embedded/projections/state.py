@@ -1,13 +1,19 @@
-"""The state of a projection: whether it is enabled, and its own position if it is behind the others.
+"""The state of a projection: its query, whether it is enabled, and its own position if it is behind the others.
 
 Each change is stored in the projection's stream `$projections-…`, in the same batch as the links that belong to it, so
 that a restart or crash loses neither.
 """
 
 import json
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
+from trio_extreme.embedded.projections.configuration import (
+    USUAL_QUERIES,
+    Configuration,
+    InvalidConfiguration,
+    parse_configuration,
+)
 from trio_extreme.embedded.storage.metadata import dump
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition
 from trio_extreme.embedded.storage.store import OwnEvent, Store
@@ -26,6 +32,12 @@ class ProjectionState:
     number: int
     #: The same for all projections of a server.
     format: int
+    query: str
+    emits: bool = True
+    #: False if an update has made it a JavaScript projection, which faults it.
+    is_native: bool = True
+    #: The meaning of `query`, as of the last call of `configure`.
+    configuration: Configuration = field(default_factory=Configuration)
     is_enabled: bool = True
     #: The next position that it works on. None if it is the common one of all projections that are up to date.
     position: LogPosition | None = None
@@ -52,17 +64,32 @@ class ProjectionState:
         """True if it works on the common position."""
         return self.is_enabled and self.position is None
 
+    def configure(self) -> None:
+        """Apply the query and the options. If they are invalid, set `fault`."""
+        self.fault = ""
+        try:
+            self.configuration = parse_configuration(self.name, self.query)
+        except InvalidConfiguration as error:
+            self.fault = str(error)
+        if not self.emits:
+            self.fault = "a standard projection must be allowed to emit"
+        if not self.is_native:
+            self.fault = "an update has made it a JavaScript projection; update it over HTTP with a type of native:…"
+
     def to_event(self, common: LogPosition) -> OwnEvent:
         """Return the event that stores the state, together with the common position."""
         # In file format 1, "version" is that of the last reset. If it rises, release 0.1.0 hides all earlier links.
         numbers = {"version": max(self.epoch, FIRST_VERSION), "started": self.version, "written": self.written}
-        data = dump({"enabled": self.is_enabled, **numbers, "place": self.position})
+        # Clients read these members, which servers store under the same names.
+        definition = {"query": self.query, "emitEnabled": self.emits, "epoch": self.epoch}
+        language = {} if self.is_native else {"handlerType": "JS"}
+        data = dump({"enabled": self.is_enabled, **numbers, "place": self.position, **definition, **language})
         return OwnEvent(STREAM + self.name, TYPE, data, dump({"$c": common.commit, "$p": common.prepare}), is_json=True)
 
 
 def read_state(store: Store, name: str, number: int) -> ProjectionState:
     """Return the stored state of a projection, or that of a new one."""
-    state = ProjectionState(name, number, store.version.projection_format)
+    state = ProjectionState(name, number, store.version.projection_format, USUAL_QUERIES.get(name, ""))
     last = store.storage.last_event(STREAM + name)
     if last is None or last.type != TYPE:
         return state
@@ -80,6 +107,10 @@ def read_state(store: Store, name: str, number: int) -> ProjectionState:
         state.version, state.written = started, written
         state.epoch = FIRST_EPOCH if version == FIRST_VERSION else version
         state.checkpoint = None if is_enabled else own
+        state.query = str(found.get("query", state.query))
+        state.emits = bool(found.get("emitEnabled", True))
+        state.is_native = found.get("handlerType") != "JS"
+        state.configure()
     return state
 
 

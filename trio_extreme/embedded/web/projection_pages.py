@@ -11,7 +11,7 @@ from trio_extreme.embedded.projections.own.definition import CONFIG, ENGINE_2, D
 from trio_extreme.embedded.projections.own.progress import stream_of
 from trio_extreme.embedded.projections.projections import CommandRefused, Projections, Refusal
 from trio_extreme.embedded.projections.state import ProjectionState
-from trio_extreme.embedded.requests.acl import Identity
+from trio_extreme.embedded.requests.acl import SYSTEM, Identity
 from trio_extreme.embedded.storage.metadata import dump
 from trio_extreme.embedded.storage.store import Store
 from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, JSON, Later, Page, PageRequest, Web, as_json, plain
@@ -113,11 +113,12 @@ class ProjectionPages:
         return plain(200, "" if value is None else text, kind=JSON)
 
     def _show_query(self, visit: PageRequest) -> Response:
-        """Show a query, or with `config` the whole definition. The standard projections have none."""
+        """Show a query, or with `config` the whole definition."""
         found = self._projections.find(visit.parts["name"])
         if isinstance(found, ProjectionState):
-            return plain(200, "", kind=_JAVASCRIPT)
-        definition, plan = found.definition, found.plan
+            definition, plan = Definition(found.query, SYSTEM, emits=found.emits), None
+        else:
+            definition, plan = found.definition, found.plan
         if not _flag(visit, "config"):
             return plain(200, definition.query, kind=_JAVASCRIPT)
         members = {
@@ -134,7 +135,7 @@ class ProjectionPages:
 
     def _show_config(self, visit: PageRequest) -> Response:
         found = self._projections.find(visit.parts["name"])
-        emits = isinstance(found, ProjectionState) or found.definition.emits
+        emits = found.emits if isinstance(found, ProjectionState) else found.definition.emits
         return as_json(self._web.document("config", {"emitEnabled": emits, **CONFIG}))
 
     # Changing
@@ -165,7 +166,14 @@ class ProjectionPages:
 
     def _update(self, visit: PageRequest) -> Later:
         name = visit.parts["name"]
-        update = partial(self._projections.update, name, visit.identity, _query(visit), emits=_flag(visit, "emit"))
+        update = partial(
+            self._projections.update,
+            name,
+            visit.identity,
+            _query(visit),
+            emits=_flag(visit, "emit"),
+            handler_type=_parameter(visit, "type"),
+        )
         return partial(self._finish, update, self._done(name))
 
     async def _finish(self, command: Callable[[], Awaitable[None]], success: Response) -> Response:
