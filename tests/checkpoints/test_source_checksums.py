@@ -135,6 +135,31 @@ def test_any_other_edit_is_noticed(save, old, new):
         VERSION.check_sources([save(CODE.replace(old, new))], checksum)
 
 
+TEMPLATE = """db.defer(t"UPDATE {table:i} SET n = {row["n"] + 1} WHERE id = {id} AND " t"{condition:q}")"""
+
+
+def test_the_checksum_of_a_template_stays_valid_in_every_release(save):
+    VERSION.check_sources([save(TEMPLATE)], "bae6a810f070")
+
+
+@pytest.mark.parametrize(
+    ("old", "new"), [('["n"] + 1', "['n']+1"), ("{id}", "{ (id) }"), ('" t"', ""), ("{id}", "{\n    id  # Why.\n}")]
+)
+def test_the_formatting_of_a_template_does_not_count(save, old, new):
+    assert old in TEMPLATE
+    checksum = told_checksum([save(TEMPLATE)])
+    VERSION.check_sources([save(TEMPLATE.replace(old, new))], checksum)
+
+
+@pytest.mark.parametrize(
+    ("old", "new"), [("+ 1", "+ 2"), ("{id}", "{key}"), ("{id}", "{id!s}"), (":i", ":l"), ("AND", "OR"), ('t"', 'f"')]
+)
+def test_any_other_edit_of_a_template_is_noticed(save, old, new):
+    checksum = told_checksum([save(TEMPLATE)])
+    with pytest.raises(InvalidArgument, match="have changed"):
+        VERSION.check_sources([save(TEMPLATE.replace(old, new))], checksum)
+
+
 def test_a_second_edit_within_a_minute_gets_another_number(save):
     def told_number(current):
         with pytest.raises(InvalidArgument, match="have changed") as raised:
