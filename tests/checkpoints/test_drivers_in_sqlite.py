@@ -5,6 +5,7 @@ import subprocess
 import sys
 from contextlib import closing, suppress
 from dataclasses import dataclass
+from functools import partial
 
 import pytest
 import sqlalchemy
@@ -14,7 +15,7 @@ from tests.checkpoints.drivers import Alchemy, Django, inserting, replicas
 from tests.checkpoints.models import SETUP, SqliteModel
 from tests.support.checkpoint_texts import without_id
 from tests.support.helpers import new_events
-from trio_extreme import InvalidArgument, ListenerState, NewEvent, Park, Stop, blocking
+from trio_extreme import InvalidArgument, ListenerState, NewEvent, Park, Retry, Stop, blocking
 from trio_extreme.bridge.calls import Call
 from trio_extreme.checkpoints.django import DjangoCheckpoints
 from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints
@@ -172,3 +173,82 @@ def test_statements_after_a_rollback_by_a_trigger_are_not_committed(driver, sett
     with replicas(driver, settings, f"sqlite:///{model.path}") as start:
         start(handle).until_at(1)
     assert model.rows() == [0, 1]
+
+
+# --- the option `autocommit` of sqlite3
+
+each_alchemy = pytest.mark.parametrize("driver", [Alchemy(AIO, "aiosqlite"), SYNC], ids=["aiosqlite", "pysqlite"])
+
+
+def store_with(driver, model, hooks=(), **options):
+    """Return a store for SQLAlchemy. Each of `hooks` is an engine event that sends the statement of that name."""
+    engine = driver.engine(f"sqlite:///{model.path}", poolclass=sqlalchemy.NullPool, **options)
+    for name in hooks:
+        sqlalchemy.event.listen(getattr(engine, "sync_engine", engine), name, partial(send_past_hooks, name))
+    return SqlAlchemyCheckpoints(engine)
+
+
+def send_past_hooks(statement, connection):
+    with closing(connection.connection.cursor()) as cursor:
+        cursor.execute(statement)
+
+
+def check_that_a_failed_attempt_leaves_nothing(driver, start, conn, model, store):
+    async def handle(event, db):
+        await inserting(driver)(event, db)
+        if event.number in failures:
+            failures.clear()
+            raise ConnectionError
+
+    failures = [1]
+    conn.append("people", new_events(3))
+    start(handle, store=store, on_error=Retry(2)).until_at(2)
+    assert (model.rows(), failures) == ([0, 1, 2], [])
+
+
+@each_alchemy
+@pytest.mark.parametrize("hooks", [(), ("begin",)])
+def test_an_engine_that_cannot_roll_back_is_refused_before_anything_is_written(driver, start, conn, model, hooks):
+    conn.append("people", new_events(1))
+    error = start(store=store_with(driver, model, hooks, connect_args={"autocommit": True})).until_failed()
+    assert isinstance(error, InvalidArgument)
+    assert "remove autocommit=True from connect_args" in str(error)
+    assert (model.rows(), model.query("SELECT * FROM sqlite_schema WHERE name LIKE 'trio_extreme%'")) == ([], [])
+
+
+@pytest.mark.parametrize("driver", [SYNC], ids=["pysqlite"])
+def test_a_refused_engine_gets_its_connection_back_without_a_transaction(driver, start, model):
+    engine = driver.engine(f"sqlite:///{model.path}", connect_args={"autocommit": True})
+    sqlalchemy.event.listen(engine, "begin", partial(send_past_hooks, "BEGIN IMMEDIATE"))
+    assert isinstance(start(store=SqlAlchemyCheckpoints(engine)).until_failed(), InvalidArgument)
+    with engine.connect() as connection:
+        assert not connection.connection.driver_connection.in_transaction
+    engine.dispose()
+
+
+@each_alchemy
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"isolation_level": "AUTOCOMMIT"},
+        {"connect_args": {"autocommit": False}},
+        {"connect_args": {"isolation_level": None}},
+        {"connect_args": {"isolation_level": None}, "hooks": ["begin"]},
+        {"connect_args": {"autocommit": True}, "hooks": ["begin", "commit", "rollback"]},
+    ],
+    ids=["the remedy", "no autocommit", "no isolation level", "own begin", "own begin and end"],
+)
+def test_an_engine_that_can_roll_back_applies_each_event_once(driver, start, conn, model, options):
+    check_that_a_failed_attempt_leaves_nothing(driver, start, conn, model, store_with(driver, model, **options))
+
+
+@pytest.mark.parametrize("driver", [Django()], ids=["django"])
+@pytest.mark.parametrize("autocommit", [True, False])
+def test_django_is_refused_until_the_option_autocommit_is_removed(driver, start, conn, model, autocommit):
+    options = {"autocommit": autocommit}
+    alias = driver.alias(f"sqlite:///{model.path}", OPTIONS=options)
+    error = start(store=DjangoCheckpoints(alias)).until_failed()
+    assert isinstance(error, InvalidArgument)
+    assert f"remove 'autocommit' from settings.DATABASES[{alias!r}]['OPTIONS']" in str(error)
+    del options["autocommit"]
+    check_that_a_failed_attempt_leaves_nothing(driver, start, conn, model, DjangoCheckpoints(alias))

@@ -42,6 +42,27 @@ def lent_in_a_thread(event: Event, db: blocking.PostgresTransaction) -> None:
     db.execute("INSERT INTO board VALUES (%s)", [event.stream])
 
 
+async def with_templates(
+    event: Event, db: PostgresTransaction | SqliteTransaction, other: aio.PostgresTransaction | aio.SqliteTransaction
+) -> None:
+    db.defer(t"INSERT INTO board VALUES ({event.stream})")
+    other.defer(t"INSERT INTO board VALUES ({event.stream})")
+    assert_type(await db.execute(t"DELETE FROM board WHERE copy = {event.stream}"), int)
+    assert_type(await other.execute(t"DELETE FROM board WHERE copy = {event.stream}"), int)
+    assert_type(await db.fetchall(t"SELECT {event.number}"), list[tuple[Any, ...]])
+    assert_type(await other.fetchall(t"SELECT {event.number}"), list[tuple[Any, ...]])
+    await db.executemany(t"INSERT INTO board VALUES ({event.stream})", [])  # type: ignore[arg-type]
+
+
+def with_templates_in_a_thread(table: str, db: blocking.PostgresTransaction | blocking.SqliteTransaction) -> None:
+    PostgresCheckpoints("dbname=test", setup=t"CREATE TABLE IF NOT EXISTS {table:i} (copy TEXT)")
+    SqliteCheckpoints("board.db", setup=t"CREATE TABLE IF NOT EXISTS {table:i} (copy TEXT)")
+    db.defer(t"DELETE FROM {table:i}")
+    assert_type(db.execute(t"DELETE FROM {table:i}"), int)
+    assert_type(db.fetchall(t"SELECT * FROM {table:i}"), list[tuple[Any, ...]])
+    db.execute("DELETE FROM board WHERE copy = :copy", frozendict(copy="1"))
+
+
 async def on_trio() -> None:
     async with open_scratch_db(POSTGRES) as db, open_scratch_db(SQLITE) as file:
         assert_type(db, PostgresTransaction)

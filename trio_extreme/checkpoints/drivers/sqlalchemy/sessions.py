@@ -13,6 +13,7 @@ never kept, because only its own commit completes the transaction there.
 from collections.abc import Callable
 from functools import partial
 from operator import attrgetter
+from string.templatelib import Template
 from typing import Any, NoReturn, cast
 
 import sqlalchemy.exc
@@ -24,6 +25,8 @@ from trio_extreme.errors import InvalidArgument
 _all_hooks = attrgetter(*[name for name in vars(orm.SessionEvents) if name[0] != "_" and name != "dispatch"])
 
 _NOTICE_TRANSACTION = ("begin", "connection", "get_transaction", "in_transaction", "rollback")
+
+_TAKE_STATEMENT = ("execute", "scalar", "scalars")
 
 
 class Sessions:
@@ -82,6 +85,8 @@ class HandlerSession:
         session.get_bind = partial(self._get_bind, session.get_bind)
         session.connection = partial(self._get_connection, session.connection)
         session.flush = partial(connection.gate.call, session.flush)
+        for name in _TAKE_STATEMENT:
+            setattr(session, name, partial(_explain_template, getattr(session, name)))
         # The number of the connection's statements when it was kept last.
         self._kept_at: int | None = None
         self._hooks_when_kept: tuple[object, ...] = ()
@@ -222,6 +227,18 @@ class _PostponedHooks:
         self.listeners = self.listeners.for_modify(dispatch)
         dispatch.after_commit = self
         return self.listeners
+
+
+def _explain_template(method: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
+    """Call a method of a session. For a template string, SQLAlchemy's own error shows the values and advises `text`."""
+    try:
+        return method(*args, **options)
+    except sqlalchemy.exc.ArgumentError:
+        if not args or not isinstance(args[0], Template):
+            raise
+        raise InvalidArgument(
+            'statement: a session cannot take a plain template string: pass sqlalchemy.tstring(t"…")'
+        ) from None
 
 
 def _reject_statement(*_: object, **__: object) -> NoReturn:
