@@ -9,9 +9,19 @@ import trio
 from tests.cli.exporting import numbers
 from tests.cli.moving import settle, url_of, use
 from tests.cli.shell import numbered, run
-from tests.copying.helpers import EMITTED, read
+from tests.copying.helpers import EMITTED, log, read
 from tests.copying.projecting import query
-from trio_extreme import ALL, ANY, FileCheckpoints, Filter, Listener, NewEvent, open_connection, run_listeners
+from trio_extreme import (
+    ALL,
+    ANY,
+    CopyStopped,
+    FileCheckpoints,
+    Filter,
+    Listener,
+    NewEvent,
+    open_connection,
+    run_listeners,
+)
 from trio_extreme.copying.writer import Writer
 
 pytestmark = pytest.mark.slow
@@ -83,7 +93,6 @@ WRITES = {
     "a new stream": ("stock-new", append_to("stock-new"), "stock-a"),
     "before the first event": ("stock-new", append_to("stock-new"), None),
     "a restored stream": ("stock-a", append_to("stock-a"), "stock-a"),
-    "a number that the backup hides": ("stock-cut", append_to("stock-cut"), "stock-a"),
     "a program's system stream": ("$audit", append_to("$audit"), "$audit"),
     "the metadata of an emitted event": ("stock-a", append_to("stock-a", EMITTED), "stock-a"),
     "a soft delete": ("stock-a", lambda conn: conn.delete_stream("stock-a", expected=ANY), "stock-a"),
@@ -99,6 +108,31 @@ def test_a_write_fails_the_restore_and_its_repetition(backup, start_target, name
     with meanwhile(url, act, after=after):
         run(*command).assert_fails(1, FAILURE, repr(stream), "empty server", "--merge")
     run(*command).assert_fails(1, repr(stream), "empty server")
+
+
+def test_a_write_is_found_under_a_number_that_the_backup_hides(cli, server, start_target):
+    server.append("stock-cut", *numbered(4))
+    server.call(lambda conn: conn.update_metadata("stock-cut", truncate_before=3))
+    exported = cli("export $all --url", url_of(server)).out
+    _, url = start_target()
+    with meanwhile(url, append_to("stock-cut")):
+        cli("import --restore --url", url, stdin=exported).assert_fails(1, FAILURE, "'stock-cut'")
+
+
+@pytest.mark.parametrize("has_written", [False, True])
+def test_an_interrupted_restore_continues_unless_a_program_has_written(backup, start_target, has_written):
+    async def interrupt(_):
+        raise CopyStopped("interrupted", ALL)
+
+    target, url = start_target()
+    command = ("import --restore --url", url, backup())
+    with meanwhile(url, interrupt, after="stock-c"):
+        run(*command).assert_fails(1, "interrupted")
+    if has_written:
+        target.append("stock-new", *numbered(1))
+    result = run(*command)
+    assert (result.code, FAILURE in result.err) == (has_written, has_written)
+    assert len(numbers(target, "stock-z")) == (0 if has_written else 8)
 
 
 def handled(url, store):
@@ -174,8 +208,9 @@ def test_after_programs_have_started_only_the_same_backup_is_accepted(server, ba
     target.append("stock-a", *numbered(1))
     assert run("import --restore --url", url, file).json() == {"events": 0}
     server.append("stock-b", *numbered(1))
+    before = target.call(log)
     run("import --restore --url", url, backup()).assert_fails(1, FAILURE, "'stock-a', 'stock-new'")
-    assert numbers(target, "stock-b") == [0, 1, 2, 3]
+    assert target.call(log) == before
 
 
 def test_an_empty_backup_can_be_restored_again(cli, server, start_target):
