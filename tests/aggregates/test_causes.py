@@ -113,6 +113,16 @@ async def test_own_metadata_wins_then_the_functions_then_the_causes(conn):
 
 @one_version
 @pytest.mark.server
+async def test_frozendicts_are_merged_like_dicts(conn):
+    accounts = accounts_on(conn, metadata=lambda: frozendict(user="ana"))
+    await accounts.decide(unique("a"), deposit(1), cause=cause(), metadata=frozendict(via="job"))
+    assert await metadata_in(conn) == [
+        {"$correlationId": str(ID), "$causationId": str(ID), "user": "ana", "via": "job"}
+    ]
+
+
+@one_version
+@pytest.mark.server
 async def test_metadata_takes_ids_and_times_and_is_otherwise_stored_as_given(conn):
     at = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
     for metadata in ({"z": [ID, at], "$correlationId": None}, [1], {}):
@@ -135,6 +145,7 @@ async def test_metadata_takes_ids_and_times_and_is_otherwise_stored_as_given(con
         (dict, {"metadata": "text"}, "metadata must be a dict or None, not str"),
         (list, {}, r"the result of metadata\(\) must be a dict"),
         (lambda: {"$correlationId": {}}, {}, "would stop the server's projection"),
+        (lambda: {"$correlationId": frozendict()}, {}, "would stop the server's projection"),
         ({"user": 1}, {}, "metadata must be a function"),
     ],
 )

@@ -48,10 +48,15 @@ def chain(depth):
     return state
 
 
-async def test_the_json_of_a_huge_state_is_not_built(conn, caplog):
+@pytest.mark.parametrize(
+    ("declared", "state"),
+    [(Book, Book({"all": [LONG] * 100})), (frozendict[str, list[str]], frozendict(all=[LONG] * 100))],
+    ids=["dict", "frozendict"],
+)
+async def test_the_json_of_a_huge_state_is_not_built(conn, caplog, declared, state):
     tracemalloc.start()
     try:
-        await run_commands(conn, Book, Book({"all": [LONG] * 100}))
+        await run_commands(conn, declared, state)
         peak = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()

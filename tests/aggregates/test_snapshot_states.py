@@ -75,6 +75,7 @@ def model_with(change):
 EXACT = {
     "a model with defaults": (Model, Model(balance=1, Owner=SECRET)),
     "a frozen value twice": (list[Money], [Money(0)] * 2),
+    "a frozendict twice": (list[frozendict[str, Decimal]], [frozendict(b=Decimal("1.10"), a=Decimal(2))] * 2),
     "a named tuple twice": (list[Point], [Point(1, 2)] * 2),
     "int keys and decimals": (dict[int, Decimal], {2: Decimal("1.10"), 1: Decimal("1E+3")}),
     "a tuple with a set": (tuple[set[str], frozenset[int]], ({"a", "b", "c"}, frozenset({8, 0, 16}))),
@@ -98,6 +99,11 @@ INEXACT = {
     "an int for a Decimal": (set[Decimal], {1}, "class int"),
     "one list twice": (list[list[int]], [[1]] * 2, "class list in the state is in two places"),
     "a list in a frozen value twice": (list[Basket], [Basket([SECRET])] * 2, "class list in the state is in two"),
+    "a list in a frozendict twice": (
+        list[frozendict[str, list[int]]],
+        [frozendict(a=[1])] * 2,
+        "list in the state is in two",
+    ),
     "a mutable value with a hash twice": (list[Person], [Person(SECRET)] * 2, "class Person in the state is in two"),
     "a value with an identity twice": (list[Token], [Token(SECRET)] * 2, "class Token in the state is in two places"),
     "a subclass": (Person, Employee(SECRET, 1), "class Employee"),

@@ -8,7 +8,7 @@ from decimal import Decimal
 from enum import Enum
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import Annotated, Any, Literal, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple, TypedDict
 
 import pytest
 from pydantic import (
@@ -28,7 +28,6 @@ from pydantic import (
     create_model,
 )
 from pydantic.alias_generators import to_pascal
-from typing_extensions import TypedDict
 
 from trio_extreme import InvalidArgument, NewEvent
 from trio_extreme.testing import recorded
@@ -137,7 +136,6 @@ def both_bodies(kind, value):
         (Sequence[Person], [Member(name="ana", card=1)], "only the fields of Person"),
         (SecretStr, SecretStr("hunter2"), "is a secret"),
         (SecretBytes | None, SecretBytes(b"hunter2"), "is a secret"),
-        # pydantic 2.10 refuses these itself.
         (dict[str, Any], {"a": [SecretStr("hunter2")]}, "is a secret"),
         (Open, Open(password=SecretStr("hunter2")), "value.password is a secret"),
     ],

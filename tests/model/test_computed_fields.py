@@ -3,18 +3,21 @@
 import json
 import threading
 from dataclasses import dataclass, field, make_dataclass
+from datetime import date
 from decimal import Decimal
 from itertools import count
-from typing import Annotated, Any, Literal, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, NamedTuple, TypedDict
 
 import pydantic
 import pytest
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, PlainSerializer, RootModel
 from pydantic.alias_generators import to_camel
-from typing_extensions import TypedDict
 
 from trio_extreme import EventTypes, InvalidArgument, NewEvent, UnreadableEvent
 from trio_extreme.testing import recorded
+
+if TYPE_CHECKING:
+    from logging import Logger
 
 rates = count(1)
 """Each computation gives another fee."""
@@ -207,3 +210,143 @@ def test_a_class_that_contains_itself_gets_each_stored_value():
 def test_the_json_of_a_flat_class_is_parsed_by_pydantic_alone(monkeypatch):
     monkeypatch.setattr("trio_extreme.model.typed.computed_fields.parse", None)
     assert recorded("Line", {"amount": 1, "total_fee": "0.5"}).parse(Line).total_fee == Decimal("0.5")
+
+
+def test_other_annotations_may_have_names_that_only_type_checkers_know():
+    class Logging:
+        audit: Logger
+
+    @dataclass
+    class Charged(Logging):
+        log: ClassVar[Logger]
+        fee: Decimal = field(init=False, default_factory=lambda: Decimal(next(rates)))
+
+    body = Charged()
+    assert read_back(body) == body
+
+
+def test_a_field_whose_own_type_is_unknown_must_not_need_storing():
+    @dataclass
+    class Charged:
+        first: Logger = field(init=False, compare=False)
+        second: Annotated[Logger, Field(exclude=True)] = field(init=False)
+        third: Logger = field(init=False, metadata={"exclude": True})
+
+        def __post_init__(self):
+            self.first = self.second = self.third = self.fourth = None
+
+    @dataclass
+    class Logged(Charged):
+        fourth: Logger = field(init=False)
+
+    assert NewEvent.of(Charged()).data == b"{}"
+    with pytest.raises(InvalidArgument, match=r"Logged\.fourth has init=False"):
+        NewEvent.of(Logged())
+
+
+# --- generic classes
+
+
+@dataclass
+class Latest[T]:
+    values: list[T]
+    last: T = field(init=False)
+    others: Annotated[list[T] | None, Field(alias="rest")] = field(init=False)
+
+    def __post_init__(self):
+        *self.others, self.last = self.values
+
+
+@dataclass
+class Quoted[T]:
+    values: list[T]
+    last: "T" = field(init=False)  # noqa: UP037 - as with the import from `__future__`
+
+    def __post_init__(self):
+        self.last = self.values[-1]
+
+
+@dataclass
+class Outer[K, V]:
+    inner: Latest[V]
+    again: Latest[V] = field(init=False)
+
+    def __post_init__(self):
+        self.again = self.inner
+
+
+class Box[T](BaseModel):
+    inner: Latest[T]
+
+
+class Entry[T](TypedDict):
+    inner: Latest[T]
+
+
+class Row[T](NamedTuple):
+    inner: Latest[T]
+
+
+@dataclass
+class Total[T = date]:
+    total: T = field(init=False)
+
+
+@dataclass
+class Sum[U](Total[list[U]]):
+    def __post_init__(self):
+        self.total = [Decimal("0.50")]
+
+
+@dataclass
+class Price(Sum[Decimal]):
+    pass
+
+
+@dataclass
+class Day(Total):
+    def __post_init__(self):
+        self.total = date(2027, 1, 9)
+
+
+type Many[T] = list[Latest[T] | Many[T]]
+
+PRICES = Latest([Decimal("1.50"), Decimal("2.00")])
+TEXTS = Latest(["1.50", "2.00"])
+DAYS = Latest([date(2027, 1, 8), date(2027, 1, 9)])
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        holding(Latest[Decimal], PRICES),
+        holding(Quoted[Decimal], Quoted(PRICES.values)),
+        make_dataclass("Body", [("a", Latest[str]), ("b", Latest[Decimal]), ("c", Latest[str])])(TEXTS, PRICES, TEXTS),
+        holding(tuple[Latest[str], Latest[Decimal], Latest[date]], (TEXTS, PRICES, DAYS)),
+        holding(dict[str, Latest[Decimal] | None], {"a": PRICES, "b": None}),
+        holding(frozendict[str, Latest[Decimal]], frozendict(a=PRICES)),
+        holding(list[Latest[Decimal] | Latest[date]], [DAYS, PRICES]),
+        holding(list[Outer[int, Decimal] | Outer[int, date]], [Outer(DAYS), Outer(PRICES)]),
+        holding(Many[Decimal], [PRICES, [PRICES]]),
+        holding(Outer[str, Decimal], Outer(PRICES)),
+        holding(Box[Decimal], Box[Decimal](inner=PRICES)),
+        Box[Decimal](inner=PRICES),
+        holding(Entry[Decimal], {"inner": PRICES}),
+        holding(Row[Decimal], Row(PRICES)),
+        holding(Sum[Decimal], Sum()),
+        Price(),
+        Day(),
+        TEXTS,
+    ],
+)
+def test_a_field_of_a_type_parameter_is_read_as_its_argument(body):
+    assert repr(read_back(body)) == repr(body)
+
+
+def test_a_field_of_a_type_parameter_gets_its_stored_value_and_is_checked():
+    body = holding(Latest[Decimal], Latest([Decimal(1)]))
+    data = b'{"value": {"values": [1], "last": 1.123456789012345678901}}'
+    assert recorded("Body", data).parse(type(body)).value.last == Decimal("1.123456789012345678901")
+    body.value.last = None
+    with pytest.raises(InvalidArgument, match=r"Latest\.last does not allow None"):
+        NewEvent.of(body)

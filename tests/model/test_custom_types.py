@@ -4,7 +4,6 @@ import importlib
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass, make_dataclass
-from importlib.metadata import version
 from typing import Annotated
 
 import pytest
@@ -52,8 +51,6 @@ def check_round_trip(kind, value):
 
 @pytest.mark.parametrize(("name", "value"), EXTRA_TYPES.items(), ids=EXTRA_TYPES)
 def test_the_types_of_pydantic_extra_types_are_written_and_read_back(name, value):
-    if name == "uuid_types.UUID7" and version("pydantic").startswith("2.10."):
-        pytest.skip("pydantic 2.10 cannot build a model with this type")
     module, _, member = name.partition(".")
     check_round_trip(getattr(importlib.import_module(f"pydantic_extra_types.{module}"), member), value)
 

@@ -2,14 +2,13 @@
 
 from dataclasses import dataclass, make_dataclass
 from enum import IntEnum
-from typing import Annotated, Literal, NotRequired
+from typing import Annotated, Literal, NotRequired, TypedDict
 from uuid import UUID
 
 import pydantic
 import pytest
 from pydantic import BaseModel, ConfigDict, Field, OnErrorOmit, create_model
 from pydantic.alias_generators import to_camel
-from typing_extensions import TypedDict
 
 from trio_extreme import InvalidArgument, NewEvent, UnreadableEvent
 from trio_extreme.testing import recorded

@@ -12,7 +12,7 @@ from trio_extreme.model.typed.shapes import Choice, Hook, Record, Shape, shapes_
 
 _ARRAYS = frozenset({list, tuple, set, frozenset, deque})
 _SCALARS = frozenset({int, float, bool, type(None)})
-_OBJECTS = frozenset({dict, defaultdict, OrderedDict, Counter})
+_OBJECTS = frozenset({dict, frozendict, defaultdict, OrderedDict, Counter})
 
 
 class SizeCheck:

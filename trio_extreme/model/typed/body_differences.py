@@ -35,12 +35,12 @@ class Comparison:
             return self._compare_fields(written, read, shapes)
         if isinstance(written, Mapping) and isinstance(read, Mapping) and written.keys() == read.keys():
             keys = [each.parts[0] for each in members(shapes) if isinstance(each, Entries)]
-            pairs = ((value, read[key], _shapes_of_value(shapes, key)) for key, value in written.items())
+            pairs = ((value, read[key], shapes_of_value(shapes, key)) for key, value in written.items())
             return self._compare_items(_paired(written, read, keys)) or self._compare_items(pairs)
         if isinstance(written, AbstractSet) and isinstance(read, AbstractSet) and written == read:
-            return self._compare_items(_paired(written, read, _shapes_of_item(shapes, 0)))
+            return self._compare_items(_paired(written, read, shapes_of_item(shapes, 0)))
         if isinstance(written, list | tuple) and isinstance(read, list | tuple) and len(written) == len(read):
-            return self._compare_items((item, read[at], _shapes_of_item(shapes, at)) for at, item in enumerate(written))
+            return self._compare_items((item, read[at], shapes_of_item(shapes, at)) for at, item in enumerate(written))
         return None if self._are_equal(written, read) else ""
 
     def _compare_fields(self, written: Any, read: Any, shapes: Sequence[Shape]) -> str | None:
@@ -51,7 +51,7 @@ class Comparison:
         unread = _unread_fields(written)
         for name, value in ours.items():
             if name not in unread:
-                path = self.find_difference(value, theirs.get(name), _shapes_of_value(shapes, name))
+                path = self.find_difference(value, theirs.get(name), shapes_of_value(shapes, name))
                 if path is not None:
                     return f".{name}{path}"
         return None if self._are_equal(ours.keys(), theirs.keys()) else ""
@@ -94,7 +94,7 @@ def _paired(written: Iterable[Any], read: Iterable[Any], shapes: Sequence[Shape]
     return ((item, theirs[item], shapes) for item in written)
 
 
-def _shapes_of_value(shapes: Sequence[Shape], key: Any) -> list[Shape]:
+def shapes_of_value(shapes: Sequence[Shape], key: Any) -> list[Shape]:
     found = []
     for shape in members(shapes):
         if isinstance(shape, Entries):
@@ -106,7 +106,7 @@ def _shapes_of_value(shapes: Sequence[Shape], key: Any) -> list[Shape]:
     return found
 
 
-def _shapes_of_item(shapes: Sequence[Shape], index: int) -> list[Shape]:
+def shapes_of_item(shapes: Sequence[Shape], index: int) -> list[Shape]:
     containers = [each for each in members(shapes) if isinstance(each, Items) or _is_named_tuple(each)]
     untyped = [UNTYPED for each in members(shapes) if isinstance(each, Untyped)]
     return [*[each.parts[min(index, len(each.parts) - 1)] for each in containers if each.parts], *untyped]

@@ -118,13 +118,13 @@ class Choice(Shape):
 UNTYPED = Untyped()
 _ANY: Schema = {"type": "any"}
 _CLASSES: dict[str, type] = {
-    **{cls.__name__: cls for cls in (bool, bytes, dict, float, frozenset, int, list, set, str, tuple)},
+    **{cls.__name__: cls for cls in (bool, bytes, dict, float, frozendict, frozenset, int, list, set, str, tuple)},
     **{cls.__name__.lower(): cls for cls in (date, datetime, Decimal, time, timedelta, UUID)},
 }
 """The kinds of schema that are named after their class."""
 _ITEMS = ("list", "set", "frozenset", "deque", "tuple", "generator")
 _ENTRIES = ("dict", "ordered-dict", "frozendict", "counter")
-_CONTAINERS = ("list", "set", "frozenset", "tuple", "dict", "nullable", "union")
+_CONTAINERS = ("list", "set", "frozenset", "tuple", "dict", "frozendict", "nullable", "union")
 """The kinds that pydantic can check in one call, if it can check their parts. That is many times faster."""
 _INNER = {"default": "schema", "custom-error": "schema", "json-or-python": "json_schema", "lax-or-strict": "lax_schema"}
 """The kinds of schema that only wrap another, each with its key."""
@@ -210,7 +210,7 @@ class _Builder:
                 return self._class(schema)
             case "typed-dict":
                 return self._record(None, schema, schema.get("config", config))
-            case "named-tuple" | "call":
+            case "named-tuple":
                 return self._named_tuple(schema, config)
             case "function-plain":
                 # Only its serializer remembers the declared type.
@@ -290,12 +290,9 @@ class _Builder:
         )
 
     def _named_tuple(self, schema: Schema, config: Schema) -> Shape:
-        # pydantic has two ways to describe it.
-        cls = schema.get("cls") or schema["function"]
-        declared = schema["fields"] if "fields" in schema else schema["arguments_schema"].get("arguments_schema", ())
-        fields = [self._field(each["name"], each, config) for each in declared]
+        fields = [self._field(each["name"], each, config) for each in schema["fields"]]
         by_name = {each.name: replace(each, paths=((index,), *each.paths)) for index, each in enumerate(fields)}
-        return Record(cls=cls, parts=[each.shape for each in fields], fields=by_name)
+        return Record(cls=schema["cls"], parts=[each.shape for each in fields], fields=by_name)
 
 
 def _hooked(shape: Shape, *hooks: Hook) -> Shape:
