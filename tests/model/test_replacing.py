@@ -79,6 +79,12 @@ def test_an_unreadable_document_cannot_be_changed(replace, cls):
 
 
 @each_way
+def test_the_web_port_follows_a_grpc_port_unless_it_is_passed(replace):
+    assert replace(GRPC, port=1).http_port == 1
+    assert replace(GRPC, port=1, http_port=GRPC.http_port).http_port == 2114
+
+
+@each_way
 def test_a_default_value_counts_as_passed(replace):
     assert given_settings(replace(PersistentSettings(), max_retry_count=10)) == {"max_retry_count": 10}
 
