@@ -1,7 +1,9 @@
 """The messages about `start` lead to the right data, and never tell a mailer to send everything again."""
 
 import pytest
+import trio
 
+from tests.checkpoints.models import until
 from tests.support.helpers import new_events
 from tests.support.listening import listen
 from trio_extreme import (
@@ -18,6 +20,7 @@ from trio_extreme import (
 )
 from trio_extreme.checkpoints.threads import run_inline
 from trio_extreme.embedded import open_node
+from trio_extreme.listeners.partitions.layout_changes import store_start
 
 
 @pytest.fixture(params=["23.10", "26.1"])
@@ -109,6 +112,24 @@ async def test_a_new_version_with_a_later_start_warns_once(live_conn, dsn, seen,
     await work(listener(ReadModelVersion("people", "2")))
     (warning,) = late_starts(caplog)
     assert f"the new version of listener 'people' begins at start={shown}," in warning
+
+
+@pytest.mark.postgres
+@pytest.mark.slow
+async def test_only_the_replica_that_stores_the_start_warns(live_conn, dsn, seen, caplog, monkeypatch):
+    async def store_together(*arguments):
+        arrivals.append(arguments)
+        await until(lambda: len(arrivals) >= 3)
+        return await store_start(*arguments)
+
+    arrivals = []
+    monkeypatch.setattr("trio_extreme.listeners.partitions.replica.store_start", store_together)
+    await live_conn.append("people", new_events(5))
+    async with trio.open_nursery() as nursery:
+        for _ in range(3):
+            store = PostgresCheckpoints(dsn, version=ReadModelVersion("people", "1"))
+            nursery.start_soon(work, listen(live_conn, seen, checkpoints=store, partitions=2, start=3))
+    assert (seen.checkpoints, len(late_starts(caplog))) == ([3, 4], 1)
 
 
 async def test_the_refusal_to_rebuild_from_the_end_warns_of_side_effects(conn, seen, clear, sqlite):

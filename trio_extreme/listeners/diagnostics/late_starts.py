@@ -5,6 +5,8 @@ That happens to a program that has passed the position of its previous consumer 
 
 import logging
 
+from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
+from trio_extreme.checkpoints.sql.session import Session
 from trio_extreme.listeners.sources.source import Source
 from trio_extreme.model.values import END
 from trio_extreme.model.warning_codes import with_code
@@ -21,3 +23,9 @@ def warn_of_late_start(subject: str, source: Source) -> None:
             *(subject, "END" if source.start is END else source.start, source.stream),
             extra=with_code("late-start"),
         )
+
+
+def warn_of_late_version(who: str, source: Source, session: Session | None) -> None:
+    """Do the same for a listener's first start, if its store has a version. Only one replica must call this."""
+    if isinstance(session, PostgresSession) and session.version is not None:
+        warn_of_late_start(f"the new version of {who}", source)
