@@ -327,6 +327,8 @@ DAYS = Latest([date(2027, 1, 8), date(2027, 1, 9)])
         holding(frozendict[str, Latest[Decimal]], frozendict(a=PRICES)),
         holding(list[Latest[Decimal] | Latest[date]], [DAYS, PRICES]),
         holding(list[Outer[int, Decimal] | Outer[int, date]], [Outer(DAYS), Outer(PRICES)]),
+        holding(Box[date] | Box[Decimal], Box[Decimal](inner=PRICES)),
+        holding(RootModel[Latest[date]] | RootModel[Latest[Decimal]], RootModel[Latest[Decimal]](PRICES)),
         holding(Many[Decimal], [PRICES, [PRICES]]),
         holding(Outer[str, Decimal], Outer(PRICES)),
         holding(Box[Decimal], Box[Decimal](inner=PRICES)),
