@@ -97,11 +97,9 @@ def test_a_timeout_of_reached_does_not_restart_the_search(*, settings, shop, dsn
             balancer.release.set()
             await until_true(face, lambda: not balancer.open)
             assert balancer.logins == BEFORE_SEARCH + 3
-            # Once for each server, the call also compares the checkpoint with the log, and then loads it again.
-            await face.do(watching.reached(0))
-            assert balancer.logins == 4 * BEFORE_SEARCH + SEARCH
-            await face.do(watching.reached(0))
-            assert balancer.logins == 5 * BEFORE_SEARCH + SEARCH
+            for calls in (2, 3):
+                await face.do(watching.reached(0))
+                assert balancer.logins == calls * BEFORE_SEARCH + SEARCH
 
     face = driver.face
     shop.append(1)

@@ -6,6 +6,7 @@ from math import nan
 import pytest
 import trio
 
+from tests.sessions.steps import GRPC, TCP
 from tests.support.listening import listen, running
 from trio_extreme import ALL, InvalidArgument, Listener, NewEvent, PostgresCheckpoints, open_connection, run_listeners
 from trio_extreme.embedded import open_node
@@ -103,3 +104,27 @@ async def test_both_replicas_answer_in_time_while_the_database_is_frozen(dsn, po
             finally:
                 postgres.thaw()
             assert [await each.has_reached(result, within=30) for each in replicas] == [True, True]
+
+
+@pytest.fixture(params=[GRPC, TCP])
+async def live(request):
+    """A connection on the real clock, which PostgreSQL needs."""
+    async with open_node(version=request.param) as node, open_connection(node.settings) as conn:
+        yield conn
+
+
+@pytest.mark.postgres
+@pytest.mark.slow
+@pytest.mark.parametrize("partitions", [None, 2])
+async def test_a_process_that_does_not_run_the_listener_logs_in_once_for_each_call(live, dsn, seen, partitions):
+    async def fetch_dsn():
+        logins.append(dsn)
+        await trio.lowlevel.checkpoint()
+        return dsn
+
+    logins = []
+    watching = listen(live, seen, checkpoints=PostgresCheckpoints(fetch_dsn), partitions=partitions)
+    async with running(listen(live, seen, checkpoints=PostgresCheckpoints(dsn), partitions=partitions)):
+        for calls in (1, 2, 3):
+            assert await watching.has_reached(await live.append("people", NewEvent("Born")), within=30)
+            assert len(logins) == calls

@@ -40,6 +40,17 @@ class CheckpointCheck:
         source = self._runner.source
         return self._runner.fitting_server != source.server and source.has_server
 
+    async def passes_as_observed(self) -> bool:
+        """Return whether the checkpoints that `reached` has just loaded fit. That saves a second login to the store."""
+        stored = None if self._runner.has_run else self._runner.observed
+        async with self._turn:
+            if stored is not None:
+                with suppress(CheckpointBeyondEnd, CheckpointOfOtherLog):
+                    if self.is_due:
+                        await self._check(stored, None)
+                    return True
+        return False
+
     async def apply(self, end: int | Position | None = None) -> bool:
         """Return True if the checkpoints fit. Otherwise raise `Misfit`, or return False after a wait until they do.
 
