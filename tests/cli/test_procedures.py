@@ -1,4 +1,4 @@
-"""The commands of `backups.md` and `migration.md`, as an operator runs them: once, twice, or after an interruption.
+"""The commands of backups, restores and migrations, as an operator runs them: once, twice, or after an interruption.
 
 In the end, the read models equal those that a new listener builds from the source.
 """
@@ -105,6 +105,7 @@ class Operator:
         """Return the arguments of a command under a heading, without its pipes, and with the test's addresses."""
         section = (DOCS / page).read_text("utf-8").split(f"# {heading}\n")[1]
         words = shlex.split(re.findall(r"^ *trio-extreme ([^|<\n]*)", section, re.MULTILINE)[line])
+        words = shlex.split(shlex.join(words).replace("--postgres '$DATABASE_URL'", "--sqlite shop.db"))
         old = url_of(self.old, grpc=False)
         urls = {"production": old, "old": old, "new": url_of(self.new)}
         # An unknown host raises, so that no command reaches a server other than the test's.
@@ -211,11 +212,11 @@ def back_up_and_restore(operator):
     operator.run(verify, stdin=backup[: len(backup) // 2], code=1)
     operator.run(verify, stdin=backup)
     Path("backup.jsonl.gz").write_bytes(backup)
-    restored = operator.run(operator.command("backups.md", "Restore"), (Connection, "append", 4))
+    restored = operator.run(operator.command("after-a-restore.md", "Restore a backup"), (Connection, "append", 4))
     if "placeholders" in restored.err:
         operator.run(operator.command("migration.md", "2. Scavenge the target"))
     operator.follow(restored)
-    return operator.command("backups.md", "Restore", 1)
+    return operator.command("after-a-restore.md", "Restore a backup", 1)
 
 
 def cut_over(operator):

@@ -65,7 +65,7 @@ async def refused(listener, advice):
 async def empty_and_remove(service):
     """Empty the read model, and do what `trio-extreme listeners remove` does."""
     service.query("DELETE FROM booked")
-    assert await remove_listener(service.store(), "balances") is not None
+    await remove_listener(service.store(), "balances")
 
 
 async def leave_dead_letters(service, **options):

@@ -1,9 +1,12 @@
 """Renaming and retiring as renaming.md says, with two replicas."""
 
+import shlex
 from contextlib import asynccontextmanager
 
 import pytest
+import trio
 
+from tests.cli.shell import PROGRAM
 from tests.documents.versioned import block_with, edited, run_command
 from tests.support.helpers import new_events
 from tests.support.postgres import dsn, postgres, query
@@ -57,25 +60,29 @@ async def shop(event_store_connection, dsn, request):
     return Shop(event_store_connection, dsn, request.param)
 
 
+async def run_page_command(word, dsn, *changes):
+    line = edited(block_with(word, "sh", "renaming"), ("postgresql://shop@db/shop", dsn), *changes)
+    return (await trio.run_process([*PROGRAM, *shlex.split(line)[1:], "--yes"], check=False)).returncode
+
+
 async def test_a_rename_and_its_rollback_apply_each_event_once(shop, dsn):
-    rename = block_with("revenue", "sql", "renaming")
     await shop.run_once()
-    query(dsn, rename)
+    assert await run_page_command("rename", dsn) == 0
     await shop.run_once(name="revenue")
-    query(dsn, edited(rename, ("sales", "<old>"), ("revenue", "sales"), ("<old>", "revenue")))
+    assert await run_page_command("rename", dsn, ("sales revenue", "revenue sales")) == 0
     await shop.run_once()
 
 
 async def test_a_move_to_another_schema_and_its_rollback_apply_each_event_once(shop, dsn):
-    def move(source, target):
-        names = [("public", "<target>"), ("reports_v20270104_0930", source), ("<target>", target), ("mailer", "sales")]
-        query(dsn, edited(block_with("'mailer'", "sql", "renaming"), *names))
+    async def move(source, target):
+        names = ("reports_v1", source), ("mailer public", f"sales {target}")
+        assert await run_page_command(" move ", dsn, *names) == 0
         query(dsn, f"ALTER TABLE {source}.sales SET SCHEMA {target}")
 
     await shop.run_once("blue")
-    move("blue", "public")
+    await move("blue", "public")
     await shop.run_once()
-    move("public", "blue")
+    await move("public", "blue")
     await shop.run_once("blue")
 
 

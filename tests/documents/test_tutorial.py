@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.cli.restoring import block_with as restore_block_with
 from tests.documents.pages import ROOT, read_page
 from tests.examples.processes import TIMEOUT, running
 from tests.examples.shop import save
@@ -56,7 +57,6 @@ class Reader:
             "report.py": block_with("def sales_report(conn, path)"),
             "replica.py": block_with("standby=True"),
             "give_back.py": block_with("[Returned(1)]"),
-            "rebuild.py": block_with(".rebuild("),
         }
         self._save()
 
@@ -97,12 +97,18 @@ class Reader:
         replica.until(lambda: "waits while another replica works" in replica.log)
         return replica
 
-    def run_commands(self, text):
-        """Run a block of shell commands, with the variable that the section on backups exports."""
-        script = self._with_port(f"{block_with('export TRIO_EXTREME_URL').splitlines()[0]}\n{block_with(text)}")
+    def run_commands(self, commands):
+        """Run shell commands, with the variable that the section on backups exports. Return the exit code."""
+        script = self._with_port(f"{block_with('export TRIO_EXTREME_URL').splitlines()[0]}\n{commands}")
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-        environment = os.environ | {"PATH": path, "PYTHONPATH": str(ROOT)}
-        subprocess.run(["/bin/sh", "-ec", script], cwd=self._folder, env=environment, timeout=TIMEOUT, check=True)
+        environment = os.environ | {"PATH": path, "PYTHONPATH": str(ROOT), "DATABASE_URL": self._dsn}
+        words = ["/bin/sh", "-ec", script]
+        return subprocess.run(words, cwd=self._folder, env=environment, timeout=TIMEOUT, check=False).returncode
+
+    def follow_restore(self, pattern, more=""):
+        """Run a command of the page on restores, for the tutorial's server and listener."""
+        line = re.sub(r"esdb://\S+", '"$TRIO_EXTREME_URL"', restore_block_with(pattern).strip())
+        return self.run_commands(re.sub("totals( mailer)?", "sales", line) + more)
 
     def wait_for_sales(self, replica, count, table="sales"):
         replica.until(lambda: query(self._dsn, "SELECT to_regclass(%s)", [table]) != [(None,)])
@@ -115,7 +121,7 @@ def reader(request, tmp_path, dsn):
         yield Reader(stack, tmp_path, dsn, request.param)
 
 
-def test_two_replicas_go_through_restarts_a_deploy_and_a_restore(reader, postgres):
+def test_two_replicas_go_through_restarts_a_deploy_and_a_restore(reader, postgres, dsn):
     node = reader.start_node()
     assert reader.run("shop") == (0, block_with("0 Delivered"))
     report = reader.start("report")
@@ -140,17 +146,21 @@ def test_two_replicas_go_through_restarts_a_deploy_and_a_restore(reader, postgre
     assert (old.process.wait(TIMEOUT), "UnknownEventType" in old.log) == (1, True)
     reader.wait_for_sales(new, 1)
 
-    reader.run_commands("trio-extreme export")
+    assert reader.run_commands(block_with("trio-extreme export")) == 0
     assert reader.run("shop")[0] == 0
     reader.wait_for_sales(new, 2)
     assert new.terminate() == 0
     node.terminate()
     reader.start_node("restored.db")
-    reader.run_commands("import --restore")
     code, log = reader.run("replica")
     assert (code, "after-a-restore.md" in log) == (1, True), log
 
-    assert reader.run("rebuild") == (0, "")
+    assert reader.follow_restore("import --restore") == 0
+    assert reader.follow_restore("translate.* totals") == 1
+    # The replica that was killed counts as running for 30 seconds, which a reader has spent by now.
+    query(dsn, "UPDATE trio_extreme_replicas SET updated = updated - 30")
+    query(dsn, "DELETE FROM sales")
+    assert reader.follow_restore("remove totals", " --yes") == 0
     reader.wait_for_sales(reader.start("replica"), 1)
 
     reader.use_a_version()

@@ -1,4 +1,4 @@
-"""Finds the schema of the listener that an action of `trio-extreme listeners` names.
+"""Finds the listener that an action of `trio-extreme listeners` names, and its schema.
 
 Rule 1: a listener on the search path always wins, because that is how a user selects a schema.
 Rule 2: only a listing goes to a version by itself. During a deploy, a change could reach the wrong version.
@@ -8,12 +8,14 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from trio_extreme.checkpoints.sql.postgres.tables import NoCheckpointTable
-from trio_extreme.cli.shared.database import Database
+from trio_extreme.cli.shared.database import GRANT_HINT, MISSING_GRANT, Database
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.cli.shared.output import notice, quote
 from trio_extreme.cli.shared.schemas import in_schema, name_other_schemas
+from trio_extreme.listeners.dead_letters.entries import DeadLetterEntry, entry_of
 from trio_extreme.listeners.service.overview import UNKNOWN, Overview, load_overview
 from trio_extreme.listeners.service.version_overviews import VersionOverview, load_versions
+from trio_extreme.net.waits import waiting_for
 
 
 class Request(NamedTuple):
@@ -21,19 +23,35 @@ class Request(NamedTuple):
 
     action: str
     name: str
-    events: Sequence[str]
+    #: The words after the name.
+    arguments: Sequence[str]
     yes: bool
+    #: The option that names the server, if the action needs one.
+    server_flag: str = ""
 
     def command_for(self, database: Database) -> str:
-        words = ["trio-extreme listeners", database.flag, self.action]
-        if self.action == "discard" and not self.events:
+        words = ["trio-extreme listeners", database.flag + self.server_flag, self.action]
+        if self.action == "discard" and not self.arguments:
             words.append("--all")
         if self.yes:
             words.append("--yes")
-        return " ".join([*words, "--", quote(self.name), *map(quote, self.events)])
+        return " ".join([*words, "--", quote(self.name), *map(quote, self.arguments)])
 
 
-async def find_listener(database: Database, request: Request) -> tuple[Database, Overview]:
+async def find_listener(database: Database, request: Request) -> tuple[Database, list[DeadLetterEntry]]:
+    """Return the schema and the dead letters of the listener. Raises `CommandFailed` if there is no such listener."""
+    name = request.name
+    with waiting_for(f"the tables of {database.store}"):
+        database, overview = await _find_schema(database, request)
+    if overview.dead_letters is None:
+        raise CommandFailed(f"{MISSING_GRANT}; nothing was changed", GRANT_HINT)
+    if all(view.listener != name for view in overview.partitions):
+        name_other_schemas(overview.other_schemas)
+        raise CommandFailed(f"this database has no listener {name!r}", f"trio-extreme listeners {database.flag}")
+    return database, list(map(entry_of, overview.dead_letters.get(name, [])))
+
+
+async def _find_schema(database: Database, request: Request) -> tuple[Database, Overview]:
     """Return the schema to use, and its listeners. Raises `CommandFailed` if the user has to choose a version.
 
     If no version has the listener either, the result is the schema on the search path.

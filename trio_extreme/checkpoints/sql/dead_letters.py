@@ -162,6 +162,15 @@ class DeadLetterTable:
         if await self.count():
             await self._run(_DELETE)
 
+    async def move_to(self, other: DeadLetterTable) -> int:
+        """Give all rows to another session's listener, in this or another schema. Return their number."""
+        if count := await self.count():
+            insert = f"INSERT INTO {other._name} (listener, {_COLUMNS})"
+            select = f"SELECT CAST(%s AS text), {_COLUMNS} FROM {self._name} WHERE listener = %s"  # noqa: S608 - our table
+            await self._session.execute(f"{insert} {select}", other._session.name, self._session.name)
+            await self._run(_DELETE)
+        return count
+
     async def update(self, row: Row) -> None:
         """Store the `error` and `is_gone` of a row."""
         sql = (_UPDATE + _IS_ROW).format(table=self._name)
