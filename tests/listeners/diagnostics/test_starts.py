@@ -96,7 +96,7 @@ async def test_a_rebuild_that_fails_does_not_warn(conn, seen, caplog, sqlite):
 
 @pytest.mark.postgres
 @pytest.mark.slow
-@pytest.mark.parametrize(("options", "shown"), [({"start": 3}, "3"), ({"start": END, "partitions": 2}, "END")])
+@pytest.mark.parametrize(("options", "shown"), [({"start": 3}, "3"), ({"start": 2, "partitions": 2}, "2")])
 async def test_a_new_version_with_a_later_start_warns_once(live_conn, dsn, seen, clear, caplog, *, options, shown):
     def listener(version, **options):
         return listen(live_conn, seen, checkpoints=PostgresCheckpoints(dsn, version=version), **options)

@@ -8,7 +8,6 @@ import logging
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.checkpoints.sql.session import Session
 from trio_extreme.listeners.sources.source import Source
-from trio_extreme.model.values import END
 from trio_extreme.model.warning_codes import with_code
 
 logger = logging.getLogger("trio_extreme.listeners")
@@ -16,11 +15,11 @@ logger = logging.getLogger("trio_extreme.listeners")
 
 def warn_of_late_start(subject: str, source: Source) -> None:
     """Log a WARNING unless `start` is the beginning. `subject` names the rebuild or the version."""
-    if source.start is END or source.rebuilt != source.beginning:
+    if source.rebuilt != source.beginning:
         logger.warning(
             "%s begins at start=%s, so its read model lacks all earlier events of %r. If it needs them, and its "
             "handler has no side effects, remove start= and call rebuild()",
-            *(subject, "END" if source.start is END else source.start, source.stream),
+            *(subject, source.start, source.stream),
             extra=with_code("late-start"),
         )
 

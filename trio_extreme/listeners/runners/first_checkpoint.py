@@ -18,6 +18,8 @@ from trio_extreme.listeners.sources.source import Source
 from trio_extreme.model.values import ALL, END, Position
 from trio_extreme.operations.reading import LAST, RECREATION_TIMEOUT, ProbeStream, ReadStream, SearchStream
 
+STORING_END = "the active replica to store the checkpoint for start=END"
+
 
 def needs_server(source: Source) -> bool:
     """Return whether `find_first_checkpoint` asks the server."""
