@@ -22,14 +22,14 @@ if TYPE_CHECKING:
     from trio_extreme import Connection, Event, SqliteTransaction, WriteResult
 
 SETUP = "CREATE TABLE IF NOT EXISTS totals (drink TEXT PRIMARY KEY, count INTEGER NOT NULL)"
-ADD = "INSERT INTO totals VALUES (?, ?) ON CONFLICT DO UPDATE SET count = count + excluded.count"
 
 
 async def count(events: list[Event], db: SqliteTransaction) -> None:
     """Count a batch of orders."""
     for event in events:
         order = event.json()
-        db.defer(ADD, [order["drink"], order["count"]])
+        drink, cups = order["drink"], order["count"]
+        db.defer(t"INSERT INTO totals VALUES ({drink}, {cups}) ON CONFLICT DO UPDATE SET count = count + {cups}")
 
 
 def make_listener(conn: Connection, path: Path) -> Listener:

@@ -3,6 +3,7 @@
 import sqlite3
 from contextlib import closing
 from decimal import Decimal
+from string.templatelib import Template
 from typing import Any
 
 import trio
@@ -22,7 +23,6 @@ from trio_extreme import (
 from .accounts import PREFIX, TYPES, Deposited, Withdrawn
 
 SETUP = "CREATE TABLE IF NOT EXISTS balances (account TEXT PRIMARY KEY, cents BIGINT NOT NULL)"
-ADD = "INSERT INTO balances VALUES (?, ?) ON CONFLICT (account) DO UPDATE SET cents = balances.cents + excluded.cents"
 SELECT = "SELECT cents FROM balances WHERE account = ?"
 
 
@@ -30,15 +30,23 @@ class Unavailable(Exception):
     """The database cannot be reached."""
 
 
+def add(stream: str, amount: Decimal) -> Template:
+    """Return the statement that changes the balance of an account. It is the same for both databases."""
+    return t"""
+        INSERT INTO balances VALUES ({stream.removeprefix(PREFIX)}, {int(amount * 100)})
+        ON CONFLICT (account) DO UPDATE SET cents = balances.cents + excluded.cents
+    """
+
+
 class Balances:
     """The table, and the listener that fills it. `database` is a PostgreSQL URL or the path of an SQLite file."""
 
     def __init__(self, conn: Connection, database: str) -> None:
         self._database = database
-        self._is_postgres = database.startswith(("postgres://", "postgresql://"))
-        self._select = self._select_in_postgres if self._is_postgres else self._select_in_sqlite
+        is_postgres = database.startswith(("postgres://", "postgresql://"))
+        self._select = self._select_in_postgres if is_postgres else self._select_in_sqlite
         self._health_checks = trio.CapacityLimiter(2)
-        store = (PostgresCheckpoints if self._is_postgres else SqliteCheckpoints)(database, setup=SETUP)
+        store = (PostgresCheckpoints if is_postgres else SqliteCheckpoints)(database, setup=SETUP)
         handlers = Handlers(TYPES)
         handlers.on(Deposited)(self._deposited)
         handlers.on(Withdrawn)(self._withdrawn)
@@ -55,10 +63,10 @@ class Balances:
         )
 
     async def _deposited(self, event: TypedEvent[Deposited], db: Any) -> None:
-        db.defer(self._sql(ADD), [event.stream.removeprefix(PREFIX), int(event.body.amount * 100)])
+        db.defer(add(event.stream, event.body.amount))
 
     async def _withdrawn(self, event: TypedEvent[Withdrawn], db: Any) -> None:
-        db.defer(self._sql(ADD), [event.stream.removeprefix(PREFIX), -int(event.body.amount * 100)])
+        db.defer(add(event.stream, -event.body.amount))
 
     async def of(self, account: str) -> Decimal | None:
         """Return the balance of an account, or None if it has no events. Raises `Unavailable`."""
@@ -84,9 +92,6 @@ class Balances:
         try:
             # A busy service would take the connection from a pool.
             with psycopg.connect(self._database, connect_timeout=2) as connection:
-                return connection.execute(self._sql(sql), parameters).fetchone()
+                return connection.execute(sql.replace("?", "%s"), parameters).fetchone()
         except psycopg.OperationalError as error:
             raise Unavailable from error
-
-    def _sql(self, statement: str) -> str:
-        return statement.replace("?", "%s") if self._is_postgres else statement

@@ -37,6 +37,6 @@ def database() -> Iterator[None]:
     name = f"test_{uuid4().hex}"
     Path(os.environ["DATABASE_URL_FILE"]).write_text(make_conninfo(server, dbname=name))
     with psycopg.connect(server, autocommit=True) as db:
-        db.execute(f"CREATE DATABASE {name}")
+        db.execute(t"CREATE DATABASE {name:i}")
         yield
-        db.execute(f"DROP DATABASE {name} WITH (FORCE)")
+        db.execute(t"DROP DATABASE {name:i} WITH (FORCE)")

@@ -5,7 +5,6 @@ from contextlib import suppress
 from pathlib import Path
 
 import psycopg
-from psycopg import sql
 from psycopg.conninfo import conninfo_to_dict
 
 from trio_extreme import ALL, START, Acl, DefaultAcl, PersistentSettings, Settings, UserExists, blocking
@@ -35,16 +34,16 @@ def provision_events(admin_url: str) -> None:
 def provision_database(admin_url: str) -> None:
     url = Path(os.environ["DATABASE_URL_FILE"]).read_text().strip()
     login = conninfo_to_dict(url)
-    role = sql.Identifier(str(login["user"]))
-    database = sql.Identifier(str(login["dbname"]))
+    role = login["user"]
+    database = login["dbname"]
     with psycopg.connect(admin_url, autocommit=True) as db:
         with suppress(psycopg.errors.DuplicateObject):
-            db.execute(sql.SQL("CREATE ROLE {} LOGIN PASSWORD {}").format(role, login["password"]))
+            db.execute(t"CREATE ROLE {role:i} LOGIN PASSWORD {login['password']:l}")
         with suppress(psycopg.errors.DuplicateDatabase):
-            db.execute(sql.SQL("CREATE DATABASE {}").format(database))
-    with psycopg.connect(admin_url, dbname=login["dbname"]) as db:
-        db.execute(sql.SQL("GRANT CONNECT, CREATE ON DATABASE {} TO {}").format(database, role))  # for versions
-        db.execute(sql.SQL("GRANT CREATE ON SCHEMA public TO {}").format(role))  # for the mailer
+            db.execute(t"CREATE DATABASE {database:i}")
+    with psycopg.connect(admin_url, dbname=database) as db:
+        db.execute(t"GRANT CONNECT, CREATE ON DATABASE {database:i} TO {role:i}")  # for versions
+        db.execute(t"GRANT CREATE ON SCHEMA public TO {role:i}")  # for the mailer
     psycopg.connect(url).close()
 
 

@@ -10,7 +10,7 @@ from .settings import conn
 
 
 def check_version() -> None:
-    reports.VERSION.check_sources([events.__file__, reports.__file__], checksum="6e2db17dea9b")
+    reports.VERSION.check_sources([events.__file__, reports.__file__], checksum="ab3a1b84637b")
 
 
 async def build(listener: aio.Listener) -> list[DeadLetterEntry]:

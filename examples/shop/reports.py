@@ -9,13 +9,13 @@ VERSION = ReadModelVersion("reports", "20270104_0930")
 handlers = aio.Handlers(types)
 
 SETUP = "CREATE TABLE IF NOT EXISTS sales (item TEXT PRIMARY KEY, many INTEGER)"
-COUNT = "INSERT INTO sales VALUES (%s, 1) ON CONFLICT (item) DO UPDATE SET many = sales.many + 1"
 store = PostgresCheckpoints(database_url, version=VERSION, setup=SETUP)
 
 
 @handlers.on(OrderPlaced)
 async def count(event: TypedEvent[OrderPlaced], db: aio.PostgresTransaction) -> None:
-    db.defer(COUNT, [event.body.item])
+    item = event.body.item
+    db.defer(t"INSERT INTO sales VALUES ({item}, 1) ON CONFLICT (item) DO UPDATE SET many = sales.many + 1")
 
 
 def make_listener(conn: aio.Connection) -> aio.Listener:

@@ -50,7 +50,7 @@ async def order(customer: UUID, id: UUID, item: Annotated[str, Query(pattern=r"^
 @app.get("/sales")
 def sales() -> dict[str, int]:
     with psycopg.connect(database_url(), autocommit=True, connect_timeout=3) as db:
-        return dict(db.execute(f"SELECT item, many FROM {reports.VERSION.schema}.sales").fetchall())
+        return dict(db.execute(t"SELECT item, many FROM {reports.VERSION.schema:i}.sales").fetchall())
 
 
 @app.get("/ready")

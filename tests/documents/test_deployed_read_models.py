@@ -20,7 +20,7 @@ SALES = [
     ("orders-ben", "jam"),
 ]
 ORDERS = [(stream, NewEvent.json("OrderPlaced", {"item": item})) for stream, item in SALES]
-IN_SQLITE = [(STORE, block_with("SqliteCheckpoints")), ("(%s, 1)", "(?, 1)")]
+IN_SQLITE = [(STORE, block_with("SqliteCheckpoints"))]
 CHECK_DJANGO = f"""
 from reports.listener import make_listener
 from trio_extreme import NewEvent

@@ -103,7 +103,7 @@ def database(request, tmp_path):
 def handlers_of(code, mark, *, gets_loans=True):
     """Return the handlers of the page, and those of the other events, which follow its second step."""
     names = {"handlers": Handlers()}
-    exec(code.replace("%s", mark), names)  # noqa: S102 - our own guide
+    exec(code, names)  # noqa: S102 - our own guide
     handlers = names["handlers"]
 
     @handlers.on("Named")

@@ -18,7 +18,7 @@ from tests.checkpoints.models import blocks_of
 from tests.documents import test_erasure as erasure
 from tests.support.postgres import dsn, postgres, query
 from trio_extreme import ALL, DeadLetter, Handlers, Listener, NewEvent, Retry, SqliteCheckpoints
-from trio_extreme.testing import aio, blocking, check_listener
+from trio_extreme.testing import aio, blocking, check_listener, open_scratch_db, recorded
 
 __all__ = ["dsn", "postgres"]
 
@@ -219,3 +219,12 @@ async def test_an_erased_name_stays_erased(stream, options, outcome):
             read=["SELECT * FROM profiles", "SELECT * FROM loans"],
             reset=["DELETE FROM profiles", "DELETE FROM loans"],
         )
+
+
+async def test_the_example_of_template_strings_takes_any_item(load):
+    example = load(block_with("of_item", "read-models"))
+    items = ["tea", "tea", "'); DROP TABLE stock; --"]
+    async with open_scratch_db(example.store) as db:
+        for item in items:
+            await example.sell(recorded("Sold", {"item": item}), db)
+        assert dict(await db.fetchall(t"SELECT * FROM stock")) == {"tea": 8, items[2]: 9}

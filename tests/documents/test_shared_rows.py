@@ -19,7 +19,7 @@ __all__ = ["dsn", "postgres", "sales"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.postgres]
 
-COUNT, CREATE, LOCK = re.findall(r"`((?:INSERT|SELECT) .+?)`", read_page("partitions"))
+COUNT, CREATE, LOCK = re.findall(r'`(t".+?")`', read_page("partitions"))
 WRITE = "INSERT INTO sales VALUES (%s, %s) ON CONFLICT (item) DO UPDATE SET many = excluded.many"
 ORDERS = [
     (f"orders-{customer}", NewEvent.json("OrderPlaced", {"item": item}))
@@ -36,14 +36,18 @@ async def example(sales, event_store_connection):
     return names
 
 
-async def read_and_write(event, db, select="SELECT many FROM sales WHERE item = %s"):
+def template_for(event, source):
+    return eval(source, {"item": event.json()["item"]})  # noqa: S307 - a statement of the manual
+
+
+async def read_and_write(event, db, select='t"SELECT many FROM sales WHERE item = {item}"'):
     item = event.json()["item"]
-    rows = await db.fetchall(select, [item])
+    rows = await db.fetchall(template_for(event, select))
     await db.execute(WRITE, [item, rows[0][0] + 1 if rows else 1])
 
 
 async def count_in_one_statement(event, db):
-    await db.execute(COUNT, [event.json()["item"]])
+    await db.execute(template_for(event, COUNT))
 
 
 async def lock_without_creating(event, db):
@@ -51,7 +55,7 @@ async def lock_without_creating(event, db):
 
 
 async def create_and_lock(event, db):
-    await db.execute(CREATE, [event.json()["item"]])
+    await db.execute(template_for(event, CREATE))
     await read_and_write(event, db, LOCK)
 
 
