@@ -142,6 +142,13 @@ def test_the_checksum_of_a_template_stays_valid_in_every_release(save):
     VERSION.check_sources([save(TEMPLATE)], "bae6a810f070")
 
 
+def test_after_the_upgrade_a_file_with_a_template_needs_only_the_new_checksum(save):
+    of_release_0_15 = "c097f8756501"
+    with pytest.raises(InvalidArgument, match="have changed") as raised:
+        VERSION.check_sources([save(TEMPLATE)], of_release_0_15)
+    VERSION.check_sources([save(TEMPLATE)], re.search(r'write checksum="(\w+)"', str(raised.value))[1])
+
+
 @pytest.mark.parametrize(
     ("old", "new"), [('["n"] + 1', "['n']+1"), ("{id}", "{ (id) }"), ('" t"', ""), ("{id}", "{\n    id  # Why.\n}")]
 )
