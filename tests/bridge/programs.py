@@ -14,6 +14,7 @@ import time
 import warnings
 from contextlib import nullcontext, suppress
 from random import Random
+from unittest.mock import patch
 
 import trio
 
@@ -21,7 +22,18 @@ from tests.aggregates.accounts import TYPES, Account, Deposited, deposit, evolve
 from tests.bridge.using import BLOCKING, PATIENCE, handled_by, in_thread, store_for, trio_threads, wait_until
 from tests.support.helpers import new_events
 from tests.support.leaks import open_sockets
-from trio_extreme import ANY, STOP, ConnectionClosed, MemoryCheckpoints, aio, blocking
+from trio_extreme import (
+    ANY,
+    STOP,
+    ConnectionClosed,
+    Credentials,
+    FileCheckpoints,
+    MemoryCheckpoints,
+    Settings,
+    SqliteCheckpoints,
+    aio,
+    blocking,
+)
 from trio_extreme.testing.threaded import serve_event_store
 
 
@@ -30,7 +42,7 @@ def in_child(function):
     # Or the child would print again what the parent has buffered.
     sys.stdout.flush()
     with warnings.catch_warnings():
-        # From 3.12, Python warns about any fork of a process with threads.
+        # Python warns about any fork of a process with threads.
         warnings.simplefilter("ignore", DeprecationWarning)
         child = os.fork()
     if not child:
@@ -100,7 +112,7 @@ def fork(url):
 
 
 def fork_without_hooks(url):
-    """As uWSGI forks. The lookup of the name has left an idle worker thread in Trio's pool."""
+    """As uWSGI forks."""
     conn = blocking.open_connection(url)
     conn.append("people", new_events(1))
     with conn.subscribe("people") as events:
@@ -116,6 +128,41 @@ def fork_without_hooks(url):
             os._exit(0)
         assert os.waitpid(child, 0)[1] == 0
         print(next(events).number, conn.statistics().reconnects)
+
+
+def threads_after_opening(url):
+    settings = Settings.from_url(url.replace("admin:changeit@", ""))
+    conn = blocking.open_connection(settings.replace(get_credentials=lambda: Credentials("admin", "changeit")))
+    conn.append("people", new_events(1))
+    time.sleep(0.2)
+    print(*sorted(thread.name for thread in threading.enumerate()))
+
+
+def listen_after_a_fork_without_hooks(url, folder):
+    """The parent's listeners leave idle threads in Trio's pool, which the child must not wake."""
+
+    def listen(name):
+        seen = []
+        for store, handle, options in [
+            (FileCheckpoints(f"{folder}/{name}.json"), seen.append, {}),
+            (SqliteCheckpoints(f"{folder}/{name}.db"), lambda _, db: seen.extend(db.fetchall("SELECT 1")), {}),
+            (MemoryCheckpoints(), seen.append, {"concurrency": 2}),
+        ]:
+            listener = blocking.Listener(conn, "people", handle, checkpoints=store, **options)
+            with blocking.run_listeners(listener):
+                listener.catch_up()
+        print(f"{name}:{len(seen)}", flush=True)
+
+    conn = blocking.open_connection(url)
+    listen("parent")
+    # No thread may be waiting for the GIL, which only the hooks would repair.
+    time.sleep(0.5)
+    child = ctypes.PyDLL(None).fork()
+    if not child:
+        signal.alarm(PATIENCE)
+        listen("child")
+        os._exit(0)
+    assert os.waitpid(child, 0)[1] == 0
 
 
 def ack_in_children(url):
@@ -170,39 +217,19 @@ def close_at_exit(url):
     atexit.register(unused.close)
 
 
-def exit_without_new_threads(url):
-    """Every Python does here what 3.12 does by itself: it starts no thread in an `atexit` function."""
-    used, unused, unused_aio = blocking.open_connection(url), blocking.open_connection(url), aio.open_connection(url)
-    listener = blocking.Listener(unused, "orders", print, checkpoints=MemoryCheckpoints(), name="unused")
-    # Its store needs the caller's thread, which must not be busy with Trio then.
-    late = blocking.Listener(used, "orders", print, checkpoints=store_for(BLOCKING), name="late")
-    used.ping()
+def open_at_exit(url):
+    conn = blocking.open_connection(url)
+    atexit.register(lambda: print(conn.append("people", new_events(1)).last))
 
-    def refuse(thread):
-        raise RuntimeError("can't create new thread at interpreter shutdown")
 
-    def print_error(function):
+def without_new_threads(url):
+    conn = blocking.open_connection(url)
+    with patch.object(threading.Thread, "start", side_effect=RuntimeError("can't start new thread")):
         try:
-            function()
-        except (RuntimeError, ConnectionClosed) as error:
-            print(f"{type(error).__name__}: {error}")
-
-    @atexit.register
-    def finish():
-        threading.Thread.start = refuse
-        used.append("other", new_events(1))
-        print(used.last_number("other"))
-        used.close()
-        used.close()
-        print_error(used.ping)
-        print_error(late.run)
-        print_error(unused.ping)
-        print_error(lambda: asyncio.run(unused_aio.ping()))
-        listener.resume()
-        unused.statistics()
-        unused.close()
-        asyncio.run(unused_aio.close())
-        print_error(unused.ping)
+            conn.ping()
+        except RuntimeError as error:
+            print(error)
+    print(conn.append("people", new_events(1)).last)
 
 
 def crash_of_the_loop(url):
@@ -232,7 +259,7 @@ def crash_of_the_loop(url):
 
 def frozen_date(url):
     """The node is in this process, as with the fixture `event_store_server`, so the date is frozen for it too."""
-    from freezegun import freeze_time  # noqa: PLC0415 - the extra `test` leaves it out
+    from freezegun import freeze_time  # noqa: PLC0415 - the group `test` leaves it out
 
     def meet_a_rival(account):
         if not account.changes:

@@ -51,9 +51,19 @@ def test_a_child_gets_its_own_connection_and_the_parent_keeps_its(run, settings)
 
 
 @needs_fork
-@pytest.mark.skipif(sys.version_info >= (3, 13), reason="Python crashes after such a fork if a thread was idle")
 def test_a_fork_without_hooks_is_noticed(run):
     assert run("fork_without_hooks") == "1 0"
+
+
+@needs_fork
+def test_opening_leaves_no_idle_thread_for_a_fork_to_inherit(run):
+    assert run("threads_after_opening") == "MainThread trio_extreme"
+
+
+@needs_fork
+def test_listeners_and_stores_work_after_a_fork_without_hooks(run, settings, tmp_path):
+    write(settings, 2)
+    assert run("listen_after_a_fork_without_hooks", tmp_path).split() == ["parent:6", "child:6"]
 
 
 @pytest.mark.parametrize("version", [pytest.param("4.1.1", marks=pytest.mark.long), "26.1"])
@@ -85,13 +95,38 @@ def test_a_program_can_close_at_its_exit(run):
     assert run("close_at_exit") == ""
 
 
-def test_only_opening_fails_if_python_starts_no_more_threads(run):
-    closed = "ConnectionClosed: the connection's block was left"
-    refused = (
-        "RuntimeError: opening needs a thread, and Python starts none (can't create new thread at interpreter "
-        "shutdown): open it before the program exits, or allow the process more threads"
-    )
-    assert run("exit_without_new_threads").splitlines() == ["0", closed, closed, refused, refused, closed]
+def test_a_connection_can_open_at_the_exit(run):
+    assert run("open_at_exit") == "0"
+
+
+def test_a_call_fails_while_the_process_has_no_thread_left(run):
+    refusal, last = run("without_new_threads").splitlines()
+    assert (refusal.endswith("allow the process more threads"), last) == (True, "0")
+
+
+THREADS = """
+import contextvars, sys, threading
+from trio_extreme import blocking
+
+def ask():
+    try:
+        print(conn.last_number("people"))
+    except BaseException as error:
+        print(type(error).__name__)
+
+with blocking.open_connection(sys.argv[2]) as conn, blocking.CancelScope() as scope:
+    scope.cancel()
+    for context in None, contextvars.Context():
+        thread = threading.Thread(target=ask, context=context)
+        thread.start()
+        thread.join()
+"""
+
+
+def test_an_empty_context_keeps_a_cancel_scope_from_a_new_thread(run, settings, monkeypatch):
+    write(settings, 3)
+    monkeypatch.setenv("PYTHON_THREAD_INHERIT_CONTEXT", "1")
+    assert run("", program=THREADS).split() == ["Cancelled", "2"]
 
 
 @needs_proc

@@ -81,7 +81,8 @@ def variables(tmp_path, event_store_server):
     (tmp_path / "queue").mkdir()
     for name, source in {"shop.py": MODULE, "tasks.py": CELERY, "web.py": FASTAPI}.items():
         (tmp_path / name).write_text(source)
-    return {"TRIO_EXTREME_URL": url_of(event_store_server)}
+    # By name, because its lookup takes a thread before the server forks.
+    return {"TRIO_EXTREME_URL": url_of(event_store_server).replace("127.0.0.1", "localhost")}
 
 
 def count_orders(variables):

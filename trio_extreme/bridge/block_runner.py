@@ -80,13 +80,6 @@ class BlockRunner(Job):
 
         Calls return in the order in which they came.
         """
-        if self.thread.refusal is not None:
-            if self.stage is not Stage.UNUSED or self._is_closed:
-                raise self.error()
-            raise RuntimeError(
-                f"opening needs a thread, and Python starts none ({self.thread.refusal}): open it before the program "
-                "exits, or allow the process more threads"
-            )
         if self.stage is Stage.UNUSED and not self._is_closed:
             self.stage = Stage.OPENING
             self.context = context

@@ -25,7 +25,7 @@ from weakref import WeakSet
 import trio
 
 from trio_extreme.bridge.clock import RealClock
-from trio_extreme.bridge.forks_and_greenlets import Sockets, discard_inherited_workers, find_obstacle
+from trio_extreme.bridge.forks_and_greenlets import Sockets, find_obstacle
 from trio_extreme.bridge.wakeup_socket import WakeupSocket
 from trio_extreme.net.contexts import run_in
 
@@ -78,8 +78,6 @@ class TrioThread:
 
     def __init__(self) -> None:
         self.state = State.ABSENT
-        #: Why Python started no thread, while the caller's own stands in for it. Jobs must then end without waiting.
-        self.refusal: str | None = None
         self._process = os.getpid()
         self._posted: deque[Job | Callable[[], object]] = deque()
         # The jobs that were taken and have not returned, and how many of them still run.
@@ -155,14 +153,12 @@ class TrioThread:
             # A daemon, so that a connection that is never closed does not hold up the exit.
             threading.Thread(target=self._main, name="trio_extreme", daemon=True).start()
         except RuntimeError as error:
-            refusal = str(error)
             # Ctrl-C can make `start` raise an error about a lock, although the thread runs.
-            if "new thread" not in refusal:
+            if "new thread" not in str(error):
                 raise
-        else:
-            return
-        # Python 3.12 starts no thread in an `atexit` function, where programs close their connections.
-        self._main(refusal)
+            # Unless another poster has started one.
+            if self._serving.acquire(blocking=False):
+                self._fail(f"the connection's thread could not start: {error!r}; allow the process more threads", error)
 
     def _fail(self, message: str, cause: BaseException | None) -> None:
         self._failure = message, cause
@@ -184,26 +180,22 @@ class TrioThread:
 
     # --- for the thread itself
 
-    def _main(self, refusal: str | None = None) -> None:
+    def _main(self) -> None:
         # After a failure it is never released.
         if not self._serving.acquire(blocking=False):
             return
         self._thread = threading.current_thread()
         self.state = State.STARTING
-        self.refusal = refusal
         try:
-            if refusal is None:
-                discard_inherited_workers()
             with closing(WakeupSocket()) as wakeup:
                 self._sockets.opened.update(wakeup.sockets)
                 trio.run(self._serve, wakeup, clock=RealClock())
         except BaseException as error:  # noqa: ASYNC103, BLE001 - the callers raise it
             self._sockets.close()
-            self._note_ending()
+            self._ending = self._thread
             self._crash(error)
             return  # noqa: ASYNC104 - outside Trio
         finally:
-            self.refusal = None
             self._thread = None
         self.state = State.ABSENT
         self._serving.release()
@@ -278,12 +270,8 @@ class TrioThread:
         if self.state is State.RUNNING and not self._running and not self._posted:
             self.state = State.ENDING
             self._wakeup = None
-            self._note_ending()
-            self._dispatching.cancel()
-
-    def _note_ending(self) -> None:
-        if self.refusal is None:
             self._ending = self._thread
+            self._dispatching.cancel()
 
 
 class _Idle(trio.abc.Instrument):

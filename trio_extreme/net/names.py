@@ -10,9 +10,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+import idna
 import trio
 
 from trio_extreme.net.nursery import open_plain_nursery, unwrapping_ctrl_c
+from trio_extreme.net.threads import run_in_new_thread
 
 type AddressInfo = tuple[socket.AddressFamily, socket.SocketKind, int, str, Any]
 """One result of `getaddrinfo`."""
@@ -42,15 +44,13 @@ async def look_up(host: str, port: int | None) -> Sequence[AddressInfo]:
         limiter = _limiter.get()
     except LookupError:
         _limiter.set(limiter := trio.CapacityLimiter(_MAX_LOOKUPS))
-    return await trio.to_thread.run_sync(ask, abandon_on_cancel=True, limiter=limiter)
+    return await run_in_new_thread(ask, limiter)
 
 
 def _encode(host: str) -> str | bytes:
     if host.isascii():
         return host
     # As in Trio, which depends on this package. Python's own codec has the outdated IDNA 2003.
-    import idna  # noqa: PLC0415 - it is slow to import, and rarely needed
-
     return idna.encode(host, uts46=True)
 
 

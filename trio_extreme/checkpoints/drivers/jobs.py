@@ -10,6 +10,7 @@ from typing import Any
 import trio
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
+from trio_extreme.net.threads import start_thread
 
 type Start = Callable[[Callable[[], Any]], Future[Any]]
 """Starts a blocking function. Any thread may call it. It raises `RuntimeError` if the function has nowhere to run."""
@@ -17,16 +18,7 @@ type Start = Callable[[Callable[[], Any]], Future[Any]]
 
 def start_in_thread[T](function: Callable[[], T]) -> Future[T]:
     """Start a function at once. Queueing behind the program's other threads would look like a frozen process."""
-
-    def deliver(outcome: Any) -> None:
-        if hasattr(outcome, "value"):
-            future.set_result(outcome.value)
-        else:
-            future.set_exception(outcome.error)
-
-    future: Future[T] = Future()
-    trio.lowlevel.start_thread_soon(partial(copy_context().run, function), deliver, "trio_extreme store")
-    return future
+    return start_thread(partial(copy_context().run, function), "trio_extreme store")
 
 
 class Job[T]:

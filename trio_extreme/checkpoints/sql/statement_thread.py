@@ -14,9 +14,8 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any
 
-import trio
-
 from trio_extreme.checkpoints.sql.loan import Borrower, Deliver
+from trio_extreme.net.threads import start_thread
 
 
 class StatementThread:
@@ -29,7 +28,7 @@ class StatementThread:
     def start(self) -> None:
         """Start the thread, unless that is done. Raises `RuntimeError` if the system has no thread left."""
         if not self.is_started:
-            trio.lowlevel.start_thread_soon(self._serve, lambda _: None, "trio_extreme SQLite")
+            start_thread(self._serve, "trio_extreme SQLite")
             self.is_started = True
 
     def stop(self) -> None:
