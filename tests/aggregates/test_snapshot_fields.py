@@ -3,11 +3,10 @@
 import json
 from collections.abc import Sequence
 from dataclasses import make_dataclass
-from typing import Annotated, Literal, NamedTuple
+from typing import Annotated, Literal, NamedTuple, TypedDict
 
 import pytest
 from pydantic import BaseModel, Field, RootModel, TypeAdapter, create_model
-from typing_extensions import TypedDict
 
 from tests.aggregates.accounts import accounts_on, warnings_in
 from tests.aggregates.snapshots import append_ones, stored_in, take_snapshot, version

@@ -3,12 +3,11 @@
 import json
 from collections import deque
 from dataclasses import dataclass, make_dataclass
-from typing import Annotated, Literal
+from typing import Annotated, Literal, TypedDict
 
 import pytest
 from pydantic import AfterValidator, BaseModel, Discriminator, Field, RootModel, Tag, TypeAdapter, create_model
 from pydantic_core import PydanticCustomError
-from typing_extensions import TypedDict
 
 from tests.aggregates.accounts import accounts_on, never, warnings_in
 from tests.aggregates.snapshots import SECRET, run_commands, stored_in, version

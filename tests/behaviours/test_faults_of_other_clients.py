@@ -220,8 +220,6 @@ def test_nothing_is_configured_at_import():
 
 def test_dependencies_have_no_upper_bounds():
     project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
-    # Only contributors install these extras, so their bounds restrict no user.
     extras = [requirement for extra in project["optional-dependencies"].values() for requirement in extra]
     for requirement in project["dependencies"] + extras:
-        own_extra = requirement.startswith("trio-extreme[")
-        assert own_extra or re.fullmatch(r"[\w-]+(\[\w+\])?>=[\d.]+", requirement), requirement
+        assert re.fullmatch(r"[\w-]+(\[\w+\])?>=[\d.]+", requirement), requirement

@@ -35,8 +35,6 @@ _OURS = str(Path(trio_extreme.__file__).parent)
 _PORT = 1113
 _READ_SIZE = 65_536
 _FROM_C = ", C"
-# Functions of their own before Python 3.12, and none since.
-_INLINED = frozenset({"<listcomp>", "<setcomp>", "<dictcomp>"})
 
 
 BUDGETS = Path(__file__).with_name("budgets.toml")
@@ -140,7 +138,7 @@ def calls_of(run: Run, events: int) -> Counter[str]:
             ours = code.co_filename.startswith(_OURS)
             names[code] = f"{Path(code.co_filename).stem}.{code.co_qualname}" if ours else None
         name = names[code]
-        if name is not None and (event == "c_call" or code.co_name not in _INLINED):
+        if name is not None:
             counts[name if event == "call" else name + _FROM_C] += 1
 
     _stream(events)

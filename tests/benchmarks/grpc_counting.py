@@ -19,8 +19,6 @@ from trio_extreme.embedded import open_node
 BUDGETS = Path(__file__).with_name("grpc_budgets.toml")
 PACKAGE = str(Path(te.__file__).parent)
 NODE = str(Path(PACKAGE, "embedded"))
-# Functions of their own before Python 3.12, and none since.
-INLINED = frozenset({"<listcomp>", "<setcomp>", "<dictcomp>"})
 
 
 def new_events(count):
@@ -134,7 +132,7 @@ class ClientCalls(trio.abc.Instrument):
             name = f"{Path(code.co_filename).stem}.{code.co_qualname}"
             if event == "c_call":
                 self.counts[f"{name}, C"] += 1
-            elif event == "call" and code.co_name not in INLINED:
+            elif event == "call":
                 self.counts[name] += 1
 
 

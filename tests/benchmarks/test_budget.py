@@ -1,6 +1,5 @@
 """Function calls per event stay within their budgets, so a slower hot path is noticed without a clock."""
 
-import sys
 import tomllib
 from unittest import mock
 
@@ -15,8 +14,6 @@ pytestmark = pytest.mark.slow
 
 TABLE = tomllib.loads(BUDGETS.read_text("utf-8"))
 
-# Calls of C functions differ between interpreters.
-COUNTS_C = sys.implementation.name == "cpython" and sys.version_info[:2] == (3, 15)
 
 A_REFERENCE = 8
 """Keeping anything for each event takes at least this many bytes."""
@@ -40,7 +37,7 @@ def test_a_hot_path_stays_within_its_budget(name):
     most = "".join(f"\n{count / events / 2:8.3f} {function}" for function, count in calls.most_common(25))
     again = "python -m tests.benchmarks.counting > /tmp/budgets.toml counts all paths again"
     assert 0 < cost.python <= limit["python"], f"{counted}, most of them in{most}\n{again}"
-    assert cost.c <= limit["c"] or not COUNTS_C, f"{counted}, most of them in{most}\n{again}"
+    assert cost.c <= limit["c"], f"{counted}, most of them in{most}\n{again}"
 
 
 @pytest.mark.long

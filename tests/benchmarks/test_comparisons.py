@@ -5,8 +5,6 @@ import sys
 
 import pytest
 
-pytest.importorskip("kurrentdbclient", reason="it needs a newer protobuf than `nox -s lowest` installs")
-
 from benchmarks.publish import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]

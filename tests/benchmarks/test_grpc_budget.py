@@ -1,6 +1,5 @@
 """Function calls per event over gRPC stay within their budgets."""
 
-import sys
 import tomllib
 
 import pytest
@@ -10,8 +9,6 @@ from tests.benchmarks.grpc_counting import BUDGETS, PATHS, measure
 pytestmark = pytest.mark.slow
 
 TABLE = tomllib.loads(BUDGETS.read_text("utf-8"))
-# Calls of C functions differ between interpreters.
-COUNTS_C = sys.implementation.name == "cpython" and sys.version_info[:2] == (3, 15)
 
 
 @pytest.mark.parametrize("path", PATHS, ids=lambda path: path.__name__)
@@ -20,4 +17,4 @@ def test_a_hot_path_stays_within_its_budget(path):
     most = "".join(f"\n{count / PATHS[path] / 2:8.3f} {function}" for function, count in calls.most_common(25))
     report = f"{cost}, and the budget is {limit}:{most}\npython -m tests.benchmarks.grpc_counting counts anew"
     assert 0 < cost.python <= limit["python"], report
-    assert cost.c <= limit["c"] or not COUNTS_C, report
+    assert cost.c <= limit["c"], report

@@ -3,7 +3,6 @@ import sys
 
 import pytest
 
-pytest.importorskip("kurrentdbclient", reason="it needs a newer protobuf than `nox -s lowest` installs")
 pytest.importorskip("aiosqlite", reason="it is in the dependency group `frameworks`")
 
 from benchmarks.live_loops import SIDES, Run, Work, new_order

@@ -5,8 +5,6 @@ from statistics import median
 
 import pytest
 
-pytest.importorskip("kurrentdbclient", reason="it needs a newer protobuf than `nox -s lowest` installs")
-
 from benchmarks.publish import ROOT
 from benchmarks.read_models import APIS, measure, ratios_of, running_node
 from benchmarks.rebuilds import (

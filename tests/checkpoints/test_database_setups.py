@@ -7,7 +7,6 @@ import time
 from collections import Counter
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
-from importlib import metadata
 from itertools import chain, cycle
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -512,9 +511,8 @@ def test_the_warning_has_the_reason_for_which_the_server_has_ended_a_session(set
                 raise ValueError("the data of an event")
 
     calls = Counter()
-    # asyncpg discards what the server sends between two statements. Before 0.32, it always discards the reason.
-    is_new = [int(part) for part in metadata.version("asyncpg").split(".")[:2]] >= [0, 32]
-    keeps_reason = is_new and moment in ("in a statement", "caught")
+    # asyncpg discards what the server sends between two statements.
+    keeps_reason = moment in ("in a statement", "caught")
     names = [name for name in STORES if name != "asyncpg" or keeps_reason]
     shop.append(1)
     with listeners(settings, partial(database.store, timeout=10), handle, names) as replicas:

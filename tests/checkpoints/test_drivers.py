@@ -7,11 +7,9 @@ import threading
 import traceback
 from contextlib import suppress
 from functools import partial
-from importlib.metadata import version
 
 import psycopg
 import pytest
-from packaging.version import Version
 
 from tests.bridge.using import AIO, wait_until
 from tests.checkpoints.drivers import ALCHEMY, DRIVERS, LENDING, each_driver, inserting
@@ -504,8 +502,6 @@ def test_a_refused_connection_is_raised_without_the_password(driver, start, dsn,
 @each_driver()
 @pytest.mark.parametrize("mode", ["transaction", "statement"])
 def test_a_pool_that_shares_sessions_is_refused(driver, start, shop, pgbouncer, mode):
-    if mode == "statement" and driver is DRIVERS["asyncpg"] and Version(version("asyncpg")) < Version("0.32"):
-        pytest.skip("asyncpg before 0.32 drops the pooler's message, so the refusal looks like an outage")
     error = start(store=driver.store(pgbouncer(mode, default_pool_size=2))).until_failed()
     assert type(error) is CheckpointError
     assert "a pool that shares sessions" in str(error)

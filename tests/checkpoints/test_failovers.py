@@ -9,7 +9,6 @@ from urllib.parse import urlsplit
 
 import psycopg
 import pytest
-from packaging.version import Version
 from sqlalchemy import NullPool, event
 
 from tests.checkpoints.drivers import DRIVERS, each_driver, inserting, replicas
@@ -23,7 +22,6 @@ __all__ = ["role", "settings", "shop"]
 
 pytestmark = pytest.mark.postgres
 OWN = DRIVERS["own-blocking"]
-REPORTS_EACH_HOST = Version(psycopg.__version__) >= Version("3.2.8")
 WRITABLE = "&target_session_attrs=read-write"
 REJECT_AS_STANDBY = """
     CREATE FUNCTION reject() RETURNS trigger AS 'BEGIN RAISE read_only_sql_transaction; END' LANGUAGE plpgsql;
@@ -154,7 +152,6 @@ def test_lists_of_different_lengths_are_reported_by_the_driver(start, postgres):
 # --- the answers of several hosts
 
 
-@pytest.mark.skipif(not REPORTS_EACH_HOST, reason="psycopg before 3.2.8 reports only the last answer")
 def test_the_error_has_the_answer_of_each_host(start, shop, role, postgres):
     shop.query("ALTER ROLE clerk CONNECTION LIMIT 0")
     closed = free_port()
@@ -186,9 +183,8 @@ async def test_no_answer_shows_a_misplaced_password(dsn, postgres, empty, hosts,
         await PostgresCheckpoints(f"{address} dbname=postgres {empty}= password=made-up-word").load("people")
     text = str(caught.value)
     assert "made-up-word" not in text
-    reported = ports if REPORTS_EACH_HOST else ports[-1:]
-    assert ('"password=***' in text) == (str(postgres.port) in reported)
-    assert all(f"port {port} failed" in text for port in reported)
+    assert ('"password=***' in text) == (str(postgres.port) in ports)
+    assert all(f"port {port} failed" in text for port in ports)
     # The last host decides whether a listener waits.
     assert isinstance(caught.value, DatabaseUnavailable) == (kind is DatabaseUnavailable)
 

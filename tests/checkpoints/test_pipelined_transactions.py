@@ -212,7 +212,7 @@ async def test_the_end_of_an_answer_is_read_although_tls_has_taken_it_from_the_s
         async with transactions(f"{proxy.dsn}?sslmode=require") as begin, begin(0) as db:
             db.defer(SELL, ["x" * padding])
             # An incomplete row leaves libpq's buffer too little room for the second record.
-            # The libpq of psycopg 3.2.3 then leaves the rest with TLS.
+            # An older libpq then leaves the rest with TLS.
             db.defer("SELECT repeat('x', 6400) FROM generate_series(1, 5)")
     assert len(query(dsn, SALES)) == 1
 

@@ -3,6 +3,7 @@
 import psycopg
 import pytest
 from opentelemetry import trace
+from opentelemetry.instrumentation.psycopg import PsycopgInstrumentor
 
 from tests.checkpoints.drivers import each_driver, inserting, replicas
 from tests.checkpoints.own_stores import SETUP, in_shops, shop
@@ -22,8 +23,7 @@ EVENTS = 10
 
 @pytest.fixture
 def instrumentor():
-    reason = "it needs a newer OpenTelemetry than that of `nox -s lowest`"
-    return pytest.importorskip("opentelemetry.instrumentation.psycopg", reason=reason).PsycopgInstrumentor()
+    return PsycopgInstrumentor()
 
 
 @pytest.fixture

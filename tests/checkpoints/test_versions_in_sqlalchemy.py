@@ -77,7 +77,7 @@ class Wrapped(sa.TypeDecorator):
     ids=["enum", "array", "decorator", "variant", "domain"],
 )
 def test_no_type_is_created_outside_the_version(shop, kind):
-    # From 2.1 on, SQLAlchemy gives these types the schema of the metadata.
+    # SQLAlchemy gives these types the schema of the metadata.
     with suppress(InvalidArgument):
         catch_up(listener_of(shop, FIRST, sales_in(FIRST, sa.Column("size", kind))))
     assert shop.objects_in_public() == []

@@ -17,6 +17,7 @@ from contextlib import closing
 from http.client import HTTPConnection
 from random import Random
 
+import kurrentdbclient as official
 import pytest
 
 from tests.cli.moving import Move, url_of, use
@@ -24,8 +25,6 @@ from tests.cli.shell import TIMEOUT, numbered, run
 from tests.copying.helpers import read
 from tests.support.other_clients import ODD_MEMBERS, store_metadata, stored_metadata
 from trio_extreme import ALL, AccessDenied, Credentials, NewEvent
-
-official = pytest.importorskip("kurrentdbclient", reason="it needs a newer protobuf than `nox -s lowest` installs")
 
 pytestmark = [
     pytest.mark.slow,

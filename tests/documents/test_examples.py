@@ -16,7 +16,6 @@ import subprocess
 import sys
 from contextlib import asynccontextmanager
 from functools import partial
-from importlib.util import find_spec
 
 import pytest
 import trio
@@ -153,9 +152,6 @@ def test_the_tests_of_a_page_pass(page, folder, capsys):
         if kind != "pytest_asyncio":
             (folder / ("pyproject.toml" if kind == "toml" else name)).write_text(source, "utf-8")
     expected = set(standalone_tests(page))
-    if find_spec("kurrentdbclient") is None:
-        # `nox -s lowest` cannot install it, and the page's test then skips itself.
-        expected.discard("test_with_the_official_client")
     # The second run finds whatever the first has left.
     for _ in range(2):
         assert pytest.main(["-q", "-rp", "--color=no", "-p", "no:cacheprovider", "-p", "no:xdist"]) == 0
@@ -178,7 +174,7 @@ def test_the_programs_without_trio_print_the_output_that_their_page_shows(page, 
     environment = os.environ | {"TRIO_EXTREME_URL": event_store_server.connection_string, "PYTHONPATH": str(ROOT)}
     blocks = with_faces(page)
     for program, output in zip(blocks[::2], blocks[1::2], strict=True):
-        # Python 3.12 warns of any fork beside a thread.
+        # Python warns of any fork beside a thread.
         command = [sys.executable, "-W", "error", "-W", "ignore:This process", "-c", program]
         ended = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
         assert (ended.returncode, ended.stderr, ended.stdout) == (0, "", output)

@@ -70,7 +70,7 @@ def test_the_first_test_passes(clone):
 
 
 def test_the_programs_of_the_tutorial_pass_mypy(tmp_path):
-    pytest.importorskip("mypy", reason="it is in the extra `check`")
+    pytest.importorskip("mypy", reason="it is in the group `check`")
     for name, source in zip(["shop.py", "report.py"], blocks(read_page("tutorial"), "python"), strict=False):
         (tmp_path / name).write_text(source, "utf-8")
     command = [sys.executable, "-m", "mypy", "--follow-imports=silent", "report.py"]

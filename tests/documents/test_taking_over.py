@@ -9,6 +9,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 
+import kurrentdbclient as official
 import psycopg
 import pytest
 
@@ -25,8 +26,6 @@ from trio_extreme import (
     aio,
 )
 from trio_extreme.testing import serve_event_store
-
-official = pytest.importorskip("kurrentdbclient", reason="it needs a newer protobuf than `nox -s lowest` installs")
 
 __all__ = ["dsn", "postgres"]
 

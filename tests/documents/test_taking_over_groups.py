@@ -10,8 +10,6 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 
 import pytest
 
-pytest.importorskip("kurrentdbclient", reason="it needs a newer protobuf than `nox -s lowest` installs")
-
 from tests.documents.pages import read_page
 from tests.documents.test_taking_over import in_thread, official, wait_until
 from trio_extreme import ALL, Filter, NewEvent, SqliteCheckpoints, aio, blocking

@@ -12,7 +12,7 @@ from tests.documents.test_examples import examples_of, in_template
 from tests.documents.versioned import DJANGO, block_with, with_sqlalchemy
 from tests.examples.shop import FILES, save
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(find_spec("mypy") is None, reason="mypy is in the extra `check`")]
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(find_spec("mypy") is None, reason="mypy is in the group `check`")]
 
 # Other blocks import these.
 MODULES = {"shop.py", "sales.py"}

@@ -3,7 +3,6 @@
 import logging
 import os
 import socket
-from importlib.metadata import version
 
 import pytest
 import trio
@@ -257,9 +256,7 @@ async def test_bad_request_for_a_token_raises_unsupported_at_once():
     error = await fail_to_open(
         WITH_TOKEN, network.connect, Unsupported, match=r"bearer tokens: servers have it since 20\.6\.0"
     )
-    # `Nursery.start` of Trio before 0.34 drops the cause of what it raises.
-    if tuple(map(int, version("trio").split(".")[:2])) >= (0, 34):
-        assert isinstance(error.__cause__, ConnectionLost)
+    assert isinstance(error.__cause__, ConnectionLost)
     assert len(network.times) == 1
 
 

@@ -1,4 +1,4 @@
-"""Runs a framework's own program on an example. The packages are in requirements.txt."""
+"""Runs a framework's own program on an example. The packages are in the groups `frameworks` and `long`."""
 
 import os
 import signal

@@ -6,7 +6,6 @@ import signal
 import socket
 import time
 from contextlib import ExitStack
-from importlib.metadata import version
 
 import pytest
 
@@ -114,8 +113,6 @@ def start(name, tmp_path):
         server, client = stack.enter_context(serving(tmp_path, variables, *command.split()))
         return Service(server, client, 2 if "--workers 2" in command else 1)
 
-    if name == "gunicorn-asgi" and int(version("gunicorn").partition(".")[0]) < 24:
-        pytest.skip("gunicorn has its own ASGI worker from version 24")
     (tmp_path / "web.py").write_text(APP, "utf-8")
     with ExitStack() as stack:
         yield start_service

@@ -2,16 +2,9 @@
 
 from uuid import uuid4
 
-from trio_extreme.grpc.messages import streams_v2
-
-Value = type(streams_v2.AppendRecord().properties["any"])
-
 
 def record(stream, **fields):
     schema = {"format": "SCHEMA_FORMAT_JSON", "name": "tested"}
-    if "properties" in fields:
-        # Old releases of protobuf take no dictionaries as the values of a map.
-        fields["properties"] = {name: Value(**value) for name, value in fields["properties"].items()}
     return {"record_id": str(uuid4()), "schema": schema, "data": b"{}", "stream": stream, **fields}
 
 

@@ -3,13 +3,11 @@
 import inspect
 import re
 
-import pytest
+import kurrentdbclient as official
 
 import trio_extreme
 from tests.clients.porting.guide import table
 from trio_extreme import Admin, Connection, Filter, aio, blocking
-
-official = pytest.importorskip("kurrentdbclient", reason="it needs a newer protobuf than `nox -s lowest` installs")
 
 HEADINGS = ("Connecting", "Writing", "Reading", "Persistent subscriptions", "Projections", "Errors")
 ROWS = [row for heading in HEADINGS for row in table(heading)]

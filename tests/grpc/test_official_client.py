@@ -7,6 +7,7 @@ import ssl
 from itertools import islice
 from pathlib import Path
 
+import kurrentdbclient as official
 import pytest
 import trustme
 
@@ -14,7 +15,6 @@ from trio_extreme.testing.threaded import serve_event_store
 
 pytestmark = pytest.mark.slow
 
-official = pytest.importorskip("kurrentdbclient", reason="it needs a newer protobuf than `nox -s lowest` installs")
 errors, State = official.exceptions, official.StreamState
 
 

@@ -125,7 +125,6 @@ async def test_error_wins_over_a_group_of_cancellations():
 
 
 async def test_cancelled_alone_is_raised_as_it_is():
-    """Trio before 0.33 raised a group of nothing but Cancelled."""
     with trio.CancelScope() as scope:
         scope.cancel()
         with pytest.raises(trio.Cancelled) as seen:

@@ -62,5 +62,5 @@ async def test_data_before_a_bad_record_is_delivered_first_and_the_error_is_rais
     assert len(await client.receive_some(READ_SIZE)) == 1000
     with pytest.raises(trio.BrokenResourceError) as broken:
         await client.receive_some(READ_SIZE)
-    # Newer releases of OpenSSL give the more general reason, for which Python 3.12 has only the text.
+    # Newer releases of OpenSSL give the more general reason.
     assert re.search("bad record mac|record layer failure", broken.value.__cause__.strerror)

@@ -3,6 +3,7 @@
 import ast
 import inspect
 import re
+from annotationlib import Format, get_annotations
 from importlib import import_module
 from pathlib import Path
 from types import ModuleType
@@ -62,7 +63,7 @@ def client_statements():
 
 def test_all_lists_every_public_name_once():
     names = [name for name in dir(trio_extreme) if not isinstance(getattr(trio_extreme, name), ModuleType)]
-    public = [name for name in names if not name.startswith("_") and name != "annotations"]
+    public = [name for name in names if not name.startswith("_")]
     assert sorted(trio_extreme.__all__) == sorted([*public, "__version__"])
 
 
@@ -73,10 +74,12 @@ def test_types_in_public_signatures_are_exported(client_statements):
     for node in client_statements:
         if isinstance(node, ast.AnnAssign) and ast.unparse(node.annotation) == "TypeAlias":
             types.add(ast.unparse(node.target))
+        elif isinstance(node, ast.TypeAlias):
+            types.add(node.name.id)
     used = {
         name: value.__qualname__
         for value in with_members(EXPORTED.values())
-        for parameter, annotation in inspect.get_annotations(value).items()
+        for parameter, annotation in get_annotations(value, format=Format.STRING).items()
         for name in re.findall(r"(?<![.\w])\w+", str(annotation))
         if name in types and not parameter.startswith("_")
     }
@@ -84,6 +87,22 @@ def test_types_in_public_signatures_are_exported(client_statements):
     # `Connect` is a seam for tests. For the others, a program writes plain tuples, mappings and strings.
     unexported = {"Connect", "Endpoint", "EndpointMap", "UncopiedGroup", "Mode", "Seed"}
     assert {name: user for name, user in used.items() if name not in {*EXPORTED, *unexported}} == {}
+
+
+@pytest.mark.parametrize("union", ["Notice", "Change", "OnError"])
+def test_a_public_union_works_in_isinstance(union):
+    assert not isinstance("text", EXPORTED[union])
+
+
+def test_public_signatures_can_be_inspected():
+    modules = [import_module(f"trio_extreme{name}") for name in PUBLIC_MODULES]
+    values = [getattr(module, name) for module in modules for name in module.__all__]
+    functions = [
+        getattr(value, "__init__", None) if inspect.isclass(value) else value
+        for value in with_members([*values, Faults])
+    ]
+    signatures = [inspect.signature(function) for function in filter(inspect.isfunction, functions)]
+    assert len(signatures) > 300
 
 
 def test_errors_that_the_client_uses_are_exported(client_statements):

@@ -2,14 +2,13 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
+import grpc
 import pytest
 import trio
 
 import trio_extreme as te
 from tests.proxies.running import run_nginx
 from tests.support.leaks import open_sockets
-
-grpc = pytest.importorskip("grpc", reason="it comes with kurrentdbclient, which `nox -s lowest` leaves out")
 
 pytestmark = pytest.mark.proxies
 

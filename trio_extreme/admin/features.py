@@ -10,6 +10,7 @@ from trio_extreme.admin.operation import Operation
 from trio_extreme.admin.requests import AdminRequest
 from trio_extreme.errors import Unsupported
 from trio_extreme.operations.base import Feature
+lazy from trio_extreme.grpc.node import read_features
 
 
 def require(feature: Feature, action: str) -> Operation[None]:
@@ -25,9 +26,6 @@ def require(feature: Feature, action: str) -> Operation[None]:
             raise feature.missing()
 
     async def over_grpc(grpc: Grpc) -> None:
-        # Imported late, because it needs the extra `grpc`.
-        from trio_extreme.grpc.node import read_features  # noqa: PLC0415
-
         try:
             found = await grpc.send_fields(request, "ServerFeatures/GetSupportedMethods", {})
         except NotOverGrpc as gap:

@@ -9,18 +9,15 @@ Rule 4: a connection has no user. Each request carries its own credentials.
 
 from collections.abc import AsyncIterator, Callable, Hashable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from typing import TYPE_CHECKING
 
 import trio
 
 from trio_extreme.grpc.calls import ChannelLost
 from trio_extreme.model.settings import Settings
 from trio_extreme.net.nursery import open_plain_nursery
+lazy from trio_extreme.grpc.channel import Channel
 
-if TYPE_CHECKING:
-    from trio_extreme.grpc.channel import Channel
-
-type OpenChannel = Callable[[], AbstractAsyncContextManager["Channel"]]
+type OpenChannel = Callable[[], AbstractAsyncContextManager[Channel]]
 
 LIFETIME = 30.0
 """Seconds. Proxies and firewalls usually keep an idle connection for a minute or more."""

@@ -22,6 +22,7 @@ from trio_extreme.model.secrets import hide
 INTERNAL = {"end", "next_list", "next_list_with_notices", "next_with_notices"}
 """Members that are for the library itself, although their names have no underscore."""
 
+# Each pattern begins with plain text. `re` finds that quickly, and every program rewords all docstrings at its start.
 _WORDS = {
     r"`await nursery\.start\(listener\.run\)` returns": "It calls `task_status.started()`",
     r" It opens no nursery, so it works in an async generator\.": "",
@@ -30,18 +31,18 @@ _WORDS = {
 _BLOCKING_WORDS = {
     r"`run` it as a task": "Call `run`",
     r"async (with|for)\b": r"\1",
-    r"\bawait ": "",
-    r"\basync iterator\b": "iterator",
+    r"await ": "",
+    r"async iterator\b": "iterator",
     r"returns(\s+)nothing awaitable": r"is\1async",
-    r"\bcoroutine function\b": "function",
-    r"\s+`function`\s+may\s+be\s+async\.": "",
+    r"coroutine function\b": "function",
+    r"\.\s+`function`\s+may\s+be\s+async\.": ".",
     # A thread does not inherit context variables, as a task does.
     r"in tasks started by that function\.(?=\n\n( *))": (
         r"in threads to which that function has passed its context, for example with\n"
         r"\1`contextvars.copy_context().run`."
     ),
     r" Other tasks run whenever a list is\s+fetched, and after `TURN` seconds of a loop whose body never waits\.": "",
-    r"\btask(s?)\b": r"thread\1",
+    r"task(?<=\btask)(s?)\b": r"thread\1",
 }
 
 
@@ -54,9 +55,10 @@ def reword(text: str, *, is_blocking: bool) -> str:
 
 def public_members(original: type) -> Iterator[tuple[str, Any]]:
     """Yield the methods and properties that a wrapper has, in the order of their definitions."""
-    names = dict.fromkeys(name for each in original.__mro__ for name in vars(each))
-    for name in names:
-        member = inspect.getattr_static(original, name)
+    members: dict[str, Any] = {}
+    for each in original.__mro__:
+        members |= {name: member for name, member in vars(each).items() if name not in members}
+    for name, member in members.items():
         if name[0] != "_" and name not in INTERNAL and (inspect.isfunction(member) or isinstance(member, property)):
             yield name, member
 

@@ -25,11 +25,6 @@ from trio_extreme.model.values import ANY, STREAM_EXISTS, Credentials, WriteResu
 from trio_extreme.operations.atomic import AppendAtomically, AtomicRefusal, OneIsDeleted, Part, PartlyRepeated
 from trio_extreme.operations.reading import LAST, ReadStream
 
-_NEW_CAPITALS = {0x19B: 0xA7DC, 0x264: 0xA7CB, 0x1C8A: 0x1C89, 0xA7CD: 0xA7CC, 0xA7DB: 0xA7DA} | {
-    small: small - 0x20 for small in range(0x10D70, 0x10D86)
-}
-"""The capitals that came with Unicode 16. Servers know them, and Python does from 3.14."""
-
 
 class AtomicAppend:
     """One call of `Connection.append_atomically`."""
@@ -137,7 +132,7 @@ def check_names(streams: Sequence[str]) -> None:
     for stream in streams:
         if not stream.strip():
             refuse("stream", "more than white space in an atomic append", stream)
-        key = "".join(map(_capital, stream.translate(_NEW_CAPITALS)))
+        key = "".join(map(_capital, stream))
         if seen.get(key) == stream:
             raise InvalidArgument(
                 f"stream {stream!r} is given twice; put all its events into one NewAppend, and omit it from `checks`"

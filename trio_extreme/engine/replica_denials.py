@@ -12,7 +12,7 @@ Otherwise no real denial would ever reach a program that can only reach the repl
 
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import trio
 
@@ -27,9 +27,7 @@ from trio_extreme.model.values import ALL, Position
 from trio_extreme.operations.base import Operation
 from trio_extreme.operations.reading import LAST, ReadAll, ReadOne, ReadPage, ReadStream
 from trio_extreme.operations.subscribing import Subscribe
-
-if TYPE_CHECKING:
-    from trio_extreme.engine.requests import RequestManager
+lazy from trio_extreme.engine.requests import RequestManager
 
 _ASK_INTERVAL = 10.0
 """Seconds for which an answer counts, so that retries do not each open a connection."""

@@ -10,10 +10,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from dis import opmap
 from functools import wraps
-from traceback import walk_tb
-from types import FrameType
 from typing import Any, cast
 
 
@@ -68,19 +65,15 @@ def _clear(error: BaseException | None, seen: set[int]) -> None:
     if error is None or id(error) in seen:
         return
     seen.add(id(error))
-    for frame, _ in walk_tb(error.__traceback__):
-        _clear_if_finished(frame)
+    # Not `traceback.clear_frames`, because importing that module would make `--help` a sixth slower.
+    entry = error.__traceback__
+    while entry is not None:
+        # A running or suspended frame cannot be cleared.
+        with suppress(RuntimeError):
+            entry.tb_frame.clear()
+        entry = entry.tb_next
     # Trio creates a cancellation in the task that cancels, so its context is an error of that task.
     if isinstance(error, Exception | SystemExit | BaseExceptionGroup):
         members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
         for other in (error.__cause__, error.__context__, *members):
             _clear(other, seen)
-
-
-def _clear_if_finished(frame: FrameType) -> None:
-    # An error that is raised twice has frames of another task. Before Python 3.13, `clear` would end that task.
-    is_suspended = frame.f_code.co_code[frame.f_lasti] == opmap["YIELD_VALUE"]
-    if not is_suspended:
-        # A running frame cannot be cleared.
-        with suppress(RuntimeError):
-            frame.clear()

@@ -1,6 +1,6 @@
 """The protocol's messages and enumerations as Python classes; schema.pyi lists them.
 
-They have a descriptor pool of their own. So they work with any protobuf release from 4.22 on, and cannot collide with
+They have a descriptor pool of their own. So they are tied to no release of protobuf, and cannot collide with
 the generated messages of another client. Names are not sent, so the package name does not matter.
 """
 

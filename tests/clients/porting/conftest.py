@@ -2,18 +2,14 @@
 
 import ssl
 
+import kurrentdbclient
 import pytest
 import trustme
 
+from tests.clients.porting.store import Store
 from trio_extreme import blocking
 from trio_extreme.embedded import User
 from trio_extreme.testing import serve_event_store
-
-kurrentdbclient = pytest.importorskip(
-    "kurrentdbclient", reason="it needs a newer protobuf than `nox -s lowest` installs"
-)
-
-from tests.clients.porting.store import Store  # noqa: E402 - it imports that client
 
 
 @pytest.fixture(params=["23.10", "26.1"])

@@ -27,7 +27,7 @@ from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import encode_frame
 
-# Deeper than Python 3.11 can recurse; much more would make a failing example unreadable.
+# Deeper than Python's recursion limit; much more would make a failing example unreadable.
 DEEP = 2000
 MAX_INT64 = b"9223372036854775807"
 # These examples are expensive. The long run has a larger default.

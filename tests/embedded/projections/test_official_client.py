@@ -2,12 +2,11 @@
 
 import sys
 
+import kurrentdbclient as official
 import pytest
 
 from tests.embedded.projections.queries import handling
 from trio_extreme.testing.threaded import serve_event_store
-
-official = pytest.importorskip("kurrentdbclient", reason="it needs a newer protobuf than `nox -s lowest` installs")
 
 
 def test_the_methods_of_kurrentdbclient():

@@ -10,7 +10,8 @@ from trio_extreme import ANY, AccessDenied, Credentials, open_connection
 from trio_extreme.embedded import User, open_cluster, open_node
 from trio_extreme.embedded.requests import scavenge_pass, scavenging
 from trio_extreme.embedded.storage.committer import run_inline
-from trio_extreme.net.http import Request, authorization
+from trio_extreme.net.headers import authorization
+from trio_extreme.net.http import Request
 
 
 def left(node, stream="s"):

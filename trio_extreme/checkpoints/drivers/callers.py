@@ -8,14 +8,12 @@ switch is expensive, so one visit usually calls the handlers of many events.
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol
+from typing import Any, ClassVar, Protocol
+lazy import asyncio
 
 import trio
 
-if TYPE_CHECKING:
-    import asyncio
-
-    from trio_extreme.checkpoints.sql.loan import Borrower
+lazy from trio_extreme.checkpoints.sql.loan import Borrower
 
 
 class Caller(Protocol):

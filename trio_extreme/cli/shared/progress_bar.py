@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import rich  # noqa: F401 - if it is missing, the command must say so before it begins
+lazy from rich import console, progress
 
 from trio_extreme.cli.shared.output import clean, stderr_is_terminal
 
@@ -16,9 +17,6 @@ def progress_bar(
     if hidden or not stderr_is_terminal():
         yield lambda done, name=name: None  # noqa: ARG005 - there is no bar
         return
-    # Imported late, because that takes as long as a short command.
-    from rich import console, progress  # noqa: PLC0415
-
     count = progress.TaskProgressColumn() if percent else progress.MofNCompleteColumn()
     title = progress.TextColumn("{task.description:<28}", markup=False)
     columns = (title, progress.BarColumn(), count, progress.TimeElapsedColumn())

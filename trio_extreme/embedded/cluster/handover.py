@@ -6,12 +6,9 @@ requests, and the next leader carries them out before any other write. Clients c
 
 from dataclasses import dataclass, field
 from random import Random
-from typing import TYPE_CHECKING
 
 from trio_extreme.embedded.requests.clients import Request
-
-if TYPE_CHECKING:
-    from trio_extreme.embedded.cluster.peer import Peer
+lazy from trio_extreme.embedded.cluster.peer import Peer
 
 
 @dataclass

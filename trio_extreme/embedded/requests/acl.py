@@ -3,7 +3,6 @@
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from hmac import compare_digest
-from types import MappingProxyType
 from typing import Protocol
 
 import trio
@@ -65,7 +64,7 @@ def with_default_users(users: Mapping[str, User]) -> dict[str, User]:
     return accounts
 
 
-NO_TOKENS: Mapping[str, str] = MappingProxyType({})
+NO_TOKENS: Mapping[str, str] = frozendict()
 _NOBODY = User("nobody has this one")
 
 

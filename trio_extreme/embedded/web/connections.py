@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -12,10 +11,7 @@ from trio_extreme.embedded.storage.committer import Committer
 from trio_extreme.embedded.storage.storage import StorageError
 from trio_extreme.embedded.web.http import Web
 from trio_extreme.net.http import PATIENCE, Request, Response, serve
-
-if TYPE_CHECKING:
-    # It needs the extra `grpc`.
-    from trio_extreme.embedded.grpc.connection import GrpcConnection
+lazy from trio_extreme.embedded.grpc.connection import GrpcConnection
 
 _GIVE_UP = 10.0
 """Seconds after which servers up to 5.0 answer 408 to a request that failed internally."""

@@ -14,6 +14,8 @@ from sys import maxsize
 from typing import Any
 from uuid import UUID
 
+lazy from pydantic_core import SchemaValidator
+
 type Schema = Mapping[str, Any]
 """A part of pydantic's core schema."""
 
@@ -316,8 +318,6 @@ def _always(_: object) -> bool:
 
 
 def _validator(schema: Any, config: Any) -> Any:
-    from pydantic_core import SchemaValidator  # noqa: PLC0415 - it is an extra
-
     return SchemaValidator(schema, config)
 
 

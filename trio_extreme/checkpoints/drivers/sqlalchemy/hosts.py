@@ -1,7 +1,7 @@
 """Lets the store choose the order of an engine's hosts, for its own logins only.
 
-The event `do_connect` is of no use for that. SQLAlchemy 2.0 shares the event's parameters among all logins, and a
-listener that connects by itself would skip the program's later listeners. So the dialect's `connect` is wrapped.
+The event `do_connect` is of no use for that, because a listener that connects by itself would skip the program's later
+listeners. So the dialect's `connect` is wrapped.
 """
 
 from collections.abc import Callable, Iterator

@@ -18,6 +18,7 @@ from typing import Any, NoReturn, cast
 
 import sqlalchemy.exc
 from sqlalchemy import event, orm
+lazy from sqlalchemy.ext.asyncio import AsyncSession
 
 from trio_extreme.checkpoints.drivers.framework import Tolerated, call_each
 from trio_extreme.errors import InvalidArgument
@@ -63,8 +64,6 @@ class Sessions:
             source = orm.Session
             joining["expire_on_commit"] = False
             if self.engine is not sync_engine:
-                from sqlalchemy.ext.asyncio import AsyncSession  # noqa: PLC0415 - it needs greenlet
-
                 source = AsyncSession
         self.open: Callable[..., Any] = partial(source, **joining)
 

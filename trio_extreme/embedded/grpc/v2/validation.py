@@ -17,11 +17,6 @@ _CAPITALS = {
     # Greek letters with an iota below, whose upper case in Python is two letters.
     **{small: small + 8 for first in (0x1F80, 0x1F90, 0x1FA0) for small in range(first, first + 8)},
     **{small: small + 9 for small in (0x1FB3, 0x1FC3, 0x1FF3)},
-    # Pairs of Unicode 16, which Python knows from 3.14.
-    **{small: small - 0x20 for small in range(0x10D70, 0x10D86)},
-    **{small: small - 1 for small in (0x1C8A, 0xA7CD, 0xA7DB)},
-    0x19B: 0xA7DC,
-    0x264: 0xA7CB,
 }
 
 

@@ -15,14 +15,13 @@ from importlib import resources
 from importlib.util import find_spec
 from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import trio
 from trio.testing import MockClock
 
-if TYPE_CHECKING:
-    # It runs in another process, but tools that bundle a program find modules only through import statements.
-    from trio_extreme.embedded.projections.own import worker  # noqa: F401
+# It runs in another process, but tools that bundle a program find modules only through import statements.
+lazy from trio_extreme.embedded.projections.own import worker  # noqa: F401
 
 TIME_LIMIT = 1.0
 """Seconds of processor time for compiling a query, and for handling one event."""
