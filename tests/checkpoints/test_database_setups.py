@@ -447,8 +447,8 @@ async def test_stores_with_one_address_search_for_poolers_again_only_after_a_los
         assert await count_logins(1) == 2
         # A minute has passed.
         monkeypatch.setattr("trio_extreme.checkpoints.sql.postgres.pooler_search._SEARCH_INTERVAL", 0)
-        assert await count_logins(1) == 2 + 8
-        assert await count_logins(1) == 2
+        assert await count_logins(1) == 1 + 8
+        assert await count_logins(1) == 1
 
 
 # --- large results

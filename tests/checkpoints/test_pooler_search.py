@@ -24,7 +24,7 @@ __all__ = ["pgbouncer", "settings", "shop", "start"]
 pytestmark = [pytest.mark.postgres, pytest.mark.slow]
 
 BEFORE_SEARCH = 2
-"""The logins of each call: its own, and one that tests its pooler."""
+"""The logins of the first call: its own, and one that tests its pooler."""
 SEARCH = 8
 STORES = ["own-aio", "own-blocking", "asyncpg", "async-psycopg", "psycopg2", "django"]
 
@@ -97,9 +97,9 @@ def test_a_timeout_of_reached_does_not_restart_the_search(*, settings, shop, dsn
             balancer.release.set()
             await until_true(face, lambda: not balancer.open)
             assert balancer.logins == BEFORE_SEARCH + 3
-            for calls in (2, 3):
+            for calls in (1, 2):
                 await face.do(watching.reached(0))
-                assert balancer.logins == calls * BEFORE_SEARCH + SEARCH
+                assert balancer.logins == BEFORE_SEARCH + SEARCH + calls
 
     face = driver.face
     shop.append(1)
@@ -185,11 +185,11 @@ async def test_a_caller_that_waits_for_a_search_takes_it_over(dsn, pgbouncer, mo
             first.start_soon(store.load, "people")
             await until(balancer.has_held.is_set)
             second.start_soon(store.load, "people")
-            await until(lambda: balancer.logins == 2 * BEFORE_SEARCH + 2)
+            await until(lambda: balancer.logins == BEFORE_SEARCH + 3)
             first.cancel_scope.cancel()
         balancer.release.set()
         await until(lambda: not balancer.open)
-        assert balancer.logins == 2 * BEFORE_SEARCH + SEARCH
+        assert balancer.logins == BEFORE_SEARCH + 1 + SEARCH
 
 
 def test_the_end_of_trio_run_ends_a_search(dsn, pgbouncer):
@@ -199,6 +199,16 @@ def test_the_end_of_trio_run_ends_a_search(dsn, pgbouncer):
         balancer.release.set()
         wait_until(lambda: not balancer.open)
     assert balancer.logins == BEFORE_SEARCH + 3
+
+
+async def test_a_listener_tests_its_pool_although_an_earlier_test_has_passed(dsn, pgbouncer):
+    with relaying(dsn, Balancer(cycle([port_of(pgbouncer("session"))]))) as balancer:
+        store = PostgresCheckpoints(balancer.dsn)
+        await store.load("people")
+        balancer.ports = cycle([port_of(pgbouncer("transaction"))])
+        with pytest.raises(CheckpointError, match=REFUSAL):
+            async with store.hold("people"):
+                pass
 
 
 async def test_the_search_does_not_fetch_the_password_for_each_login(pgbouncer):

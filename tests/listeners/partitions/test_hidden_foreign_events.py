@@ -6,11 +6,19 @@ import pytest
 import trio
 
 from tests.checkpoints.models import until
-from tests.listeners.partitions.partitioned import SETUP, handled, owned, record, rows, until_shared
+from tests.listeners.partitions.partitioned import SETUP, handled, owned, record, rows
 from tests.sessions.steps import GRPC, TCP
 from tests.support.listening import running
 from tests.support.postgres import query
-from trio_extreme import HistoryIncomplete, Listener, NewEvent, PostgresCheckpoints, open_connection, run_listeners
+from trio_extreme import (
+    HistoryIncomplete,
+    Listener,
+    ListenerState,
+    NewEvent,
+    PostgresCheckpoints,
+    open_connection,
+    run_listeners,
+)
 from trio_extreme.embedded import open_node
 from trio_extreme.listeners.layouts import hash_of
 from trio_extreme.listeners.partitions.recent_events import RecentEvents
@@ -62,6 +70,15 @@ async def outbox(request, dsn, monkeypatch):
         yield Outbox(conn, dsn)
 
 
+async def until_live(*listeners):
+    """Wait until the replicas have equal shares, and each has subscribed, because events can expire before that."""
+
+    def count_live(listener):
+        return sum(each.state is ListenerState.LIVE for each in listener.status.partitions)
+
+    await until(lambda: all(count_live(each) == len(owned(each)) == 4 // len(listeners) for each in listeners))
+
+
 @asynccontextmanager
 async def crashing(*listeners):
     """Run replicas until they share the partitions. Cancel them after the block, so that they store nothing more."""
@@ -69,7 +86,7 @@ async def crashing(*listeners):
         async with trio.open_nursery() as nursery:
             for listener in listeners:
                 await nursery.start(listener.run)
-            await until_shared(listeners, *[4 // len(listeners)] * len(listeners))
+            await until_live(*listeners)
             yield
             nursery.cancel_scope.cancel()
 
@@ -111,7 +128,7 @@ async def test_a_replica_takes_over_rows_whose_next_events_have_expired(outbox):
     await outbox.conn.update_metadata("outbox", max_count=3)
     async with running(survivor := outbox.listener()):
         async with running(other := outbox.listener()):
-            await until_shared([survivor, other], 2, 2)
+            await until_live(survivor, other)
             own, foreign = min(owned(survivor)), min(owned(other))
             # As if it were frozen: it keeps its partitions, and moves no row.
             for worker in other._runner._view.workers.values():
@@ -139,8 +156,8 @@ async def test_a_partition_that_hangs_stops_only_if_its_own_event_is_gone(outbox
 @pytest.mark.postgres
 async def test_a_first_start_that_reconnects_to_its_database_stops_at_an_event_of_its_own(outbox):
     await outbox.write(1, 0)
-    with pytest.RaisesGroup(HistoryIncomplete):
-        async with crashing(outbox.listener(hanging_at(0))):
+    with pytest.RaisesGroup(HistoryIncomplete, flatten_subgroups=True), trio.fail_after(30):
+        async with running(outbox.listener(hanging_at(0))):
             await until(lambda: outbox.numbers == [1])
             await outbox.hide_before(1)
             query(outbox.dsn, END_SESSIONS)

@@ -128,3 +128,28 @@ async def test_a_process_that_does_not_run_the_listener_logs_in_once_for_each_ca
         for calls in (1, 2, 3):
             assert await watching.has_reached(await live.append("people", NewEvent("Born")), within=30)
             assert len(logins) == calls
+
+
+@pytest.mark.postgres
+@pytest.mark.slow
+@pytest.mark.parametrize("is_cut_short", [False, True])
+async def test_only_the_first_call_waits_for_a_pool_with_one_free_session(live, dsn, pgbouncer, seen, is_cut_short):
+    async def fetch_dsn():
+        logins.append(pooled)
+        if len(logins) == 2 and is_cut_short:
+            # The caller's time ends while this login waits for a session.
+            limit.relative_deadline = 0.5
+        await trio.lowlevel.checkpoint()
+        return pooled
+
+    logins = []
+    pooled = pgbouncer("session", default_pool_size=1)
+    watching = listen(live, seen, checkpoints=PostgresCheckpoints(fetch_dsn))
+    async with running(working := listen(live, seen, checkpoints=PostgresCheckpoints(dsn))):
+        await working.reached(result := await live.append("people", NewEvent("Born")))
+        with trio.CancelScope() as limit:
+            await watching.reached(result)
+        assert limit.cancelled_caught is is_cut_short
+        for _ in range(2):
+            assert await watching.has_reached(result, within=0.95)
+    assert len(logins) == 4

@@ -8,14 +8,17 @@ Rule 3: a search compares other logins with its caller's connection, so one that
 suffices for a session without locks. Before a session takes a lock, one search must have run without interruption.
 Rule 4: the result counts until a connection to the address is lost, and for at least a minute. If it expired by itself,
 a process with few requests would wait for a search in each of them.
+Rule 5: the same holds for the login that tests a session's own pool, except that any lost connection ends its result,
+and that a session repeats the test before it takes a lock. So a call such as `reached` needs only one login.
 """
 
 from collections.abc import Awaitable, Callable
 from math import inf
+from weakref import WeakSet
 
 import trio
 
-from trio_extreme.checkpoints.drivers.base import Database
+from trio_extreme.checkpoints.drivers.base import Connection, Database
 
 _LOGINS = 8
 """The number of further logins in a search."""
@@ -28,6 +31,10 @@ class PoolerSearches:
     """The searches of one address."""
 
     def __init__(self) -> None:
+        #: Whether the test of rule 5 has passed.
+        self.has_tested_pool = False
+        #: The connections that have made that test themselves.
+        self.tested = WeakSet[Connection]()
         self._lock = trio.Lock()
         self._logins_left = _LOGINS
         self._passed_at = inf
@@ -58,8 +65,22 @@ class PoolerSearches:
             self._has_lost_connection = False
             return bool(is_shared)
 
+    def note_test(self, connection: Connection) -> None:
+        """Note that the pool of a connection has passed the test of rule 5."""
+        self.has_tested_pool = True
+        self.tested.add(connection)
+
+    def note_full_pool(self) -> None:
+        """Note that a further login has got no session. A search would only wait for one again."""
+        self.has_tested_pool = True
+        if not self._has_passed(for_lock=False):
+            self._passed_at = trio.current_time()
+            self._is_complete = False
+            self._has_lost_connection = False
+
     def note_lost_connection(self) -> None:
         """Note that the poolers may have been reconfigured."""
+        self.has_tested_pool = False
         self._has_lost_connection = True
 
     def _has_passed(self, *, for_lock: bool) -> bool:
