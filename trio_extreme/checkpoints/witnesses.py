@@ -12,6 +12,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 from uuid import UUID
 
+from trio_extreme.checkpoints.coverage import split_record
 from trio_extreme.model.events import LINK_TYPE, Event
 from trio_extreme.model.values import Position
 
@@ -54,8 +55,9 @@ class Known(NamedTuple):
 
 def split_witness(text: str, stream: str | None = None) -> tuple[str, Witness | None]:
     """Return a stored text without its witness, and that witness. The name of `stream` may end like a witness."""
-    match = _WITNESS.search(text)
-    if match is None or text.partition("@")[2] == stream:
+    head = split_record(text, stream)[0]
+    match = _WITNESS.search(head)
+    if match is None or head.partition("@")[2] == stream:
         return text, None
     place = int(match["number"]) if match["number"] else Position(int(match["commit"]), int(match["prepare"]))
     return text[: match.start()] + text[match.end() :], Witness(

@@ -16,7 +16,7 @@ from trio_extreme.checkpoints.base import Checkpoints
 from trio_extreme.checkpoints.row_names import owner_of, row_name
 from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable
 from trio_extreme.checkpoints.sql.store import SqlCheckpoints, open_session
-from trio_extreme.checkpoints.texts import explain_member, split_mark, to_text
+from trio_extreme.checkpoints.texts import coverage_of, explain_member, to_text
 from trio_extreme.checkpoints.witnesses import furthest_witness, origin_of, split_witness
 from trio_extreme.client.connection import Connection
 from trio_extreme.copying.consumers.checkpoints import parse_text
@@ -85,7 +85,7 @@ async def plan_rewind(conn: Connection, old: Mapping[int, str], time: datetime, 
         has_lost_witness = witness is not None and witness.checkpoint > last
         if checkpoint > last or has_lost_witness:
             rewound = to_text(min(checkpoint, last), stream, None if has_lost_witness else witness)
-            new[number] = stored.layout.prefix + rewound + split_mark(text, stream)[1]
+            new[number] = stored.layout.prefix + rewound + coverage_of(text, stream, where).rewound(last).text
     return Rewind(boundary, old, new)
 
 
