@@ -27,6 +27,8 @@ async def test_the_handshake_has_no_identify():
 async def test_a_stream_that_grows_beyond_32_bits_ends_with_an_error(nursery):
     """Servers send the lower 32 bits. They look like an old number, so the event would be skipped."""
     peer = Server(Command.READ_STREAM_EVENTS_FORWARD, page([], TOMBSTONE - 1, end=True, last=TOMBSTONE - 2))
+    back = Command.READ_STREAM_EVENTS_BACKWARD
+    answer_all(peer, back, (Command.READ_STREAM_EVENTS_BACKWARD_COMPLETED, page([], -1, end=True, last=TOMBSTONE - 2)))
     async with open_to_each(peer, settings=NARROW) as conn, conn.subscribe("s", after=TOMBSTONE - 3) as events:
         nursery.start_soon(push, peer)
         items = events.with_notices()

@@ -114,7 +114,8 @@ async def test_the_end_is_asked_for_once(peer):
     assert asked.message == schema.ReadStreamEvents(
         event_stream_id="s", from_event_number=-1, max_count=1, resolve_link_tos=False, require_master=True
     )
-    assert peer.commands() == [READ_BACK, READ, SUBSCRIBE, UNSUBSCRIBE]
+    assert [request.message.from_event_number for request in peer.requests(READ_BACK)] == [-1, 41]
+    assert peer.commands() == [READ_BACK, READ, READ_BACK, SUBSCRIBE, UNSUBSCRIBE]
     assert peer.page_starts() == [42]
 
 

@@ -90,7 +90,7 @@ async def test_a_lagging_replica_is_ruled_out_by_asking_the_master_once(on_ahead
         await peer.send_page(following=4, end=True, last=3)
         await peer.send_page(10, 11, 12, end=True)
         assert consumer.seen == [CaughtUp(), 10, 11, 12]
-        assert peer.commands().count(READ_BACK) == 1
+        assert [request.message.from_event_number for request in peer.requests(READ_BACK)].count(-1) == 1
     assert warnings(caplog) == []
 
 

@@ -233,7 +233,8 @@ async def test_filter_support_can_change_without_a_gap_or_a_duplicate(moment, fi
         event.commit_position for event in servers[-1].events if event.event.event_stream_id == "yes"
     ]
     assert seen.count(NO_GAP) == 2
-    used = [{page.command for page in server.pages} for server in servers]
+    # A read of a single event compares the log.
+    used = [{page.command for page in server.pages if page.count > 1} for server in servers]
     assert used == ([{FILTERED}, {READ}, {FILTERED}] if filters else [{READ}, {FILTERED}, {READ}])
 
 

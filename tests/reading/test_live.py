@@ -225,7 +225,7 @@ async def test_a_refused_reopening_raises_in_the_loop(command, answer, kind, pee
         await trio.sleep(60)
         assert isinstance(consumer.error, kind)
         assert consumer.seen == [NO_GAP]
-    assert second.commands() == [READ, SUBSCRIBE]
+    assert second.commands() == [READ, READ_BACK, SUBSCRIBE]
 
 
 async def test_an_invalid_later_confirmation_ends_the_subscription_and_its_session():

@@ -1,5 +1,8 @@
 """After a restore, a catch-up subscription raises instead of skipping events. Healthy ones keep running."""
 
+import pickle
+from dataclasses import asdict
+
 import pytest
 import trio
 
@@ -176,3 +179,17 @@ async def test_waiting_offers_no_position_of_the_restored_log(version):
             await trio.sleep(10)
     assert isinstance(consumer.notices[0], AheadOfServer)
     assert not any(isinstance(notice, Checkpoint) for notice in consumer.notices)
+
+
+# --- what a program stores
+
+
+@both_protocols
+async def test_a_checkpoint_is_stored_like_a_plain_value(version):
+    """In the log, it carries the event's id. A subclass of `int` could too, but `marshal` would reject it."""
+    async with open_server(version) as (_, conn):
+        await conn.append("people", new_events(1))
+        *_, event = [each async for each in conn.read_all()]
+        assert type((await conn.read_event("people", 0)).checkpoint) is int
+    for form in type, str, repr, hash, asdict, pickle.dumps:
+        assert form(event.checkpoint) == form(Position(event.position.commit, event.position.prepare))

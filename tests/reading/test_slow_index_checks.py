@@ -2,6 +2,7 @@
 
 from math import inf
 from types import SimpleNamespace
+from uuid import UUID
 
 import pytest
 import trio
@@ -30,7 +31,7 @@ def checks(monkeypatch, autojump_clock):
 
 
 async def fill(conn):
-    await conn.append("order-1", [NewEvent("Placed") for _ in range(23)])
+    await conn.append("order-1", [NewEvent("Placed", id=UUID(int=number + 1)) for number in range(23)])
     return await read(conn, Filter.by_stream("order-"))
 
 

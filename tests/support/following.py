@@ -116,6 +116,21 @@ class StreamServer(Peer):
     Its async methods return after the client has reacted.
     """
 
+    def __init__(self, *args, **options):
+        super().__init__(*args, **options)
+        self._last = 999
+        self.handlers.setdefault(READ_BACK, self._read_back)
+
+    def _read_back(self, request):
+        # A subscription reads its last event again. Questions for the end wait for `receive`.
+        number = request.message.from_event_number
+        if number < 0:
+            self._put.send_nowait(request)
+        else:
+            self.send(
+                READ_BACK_COMPLETED, request.correlation, page([number], number - 1, end=not number, last=self._last)
+            )
+
     async def answer_next(self, command, answer, message):
         """Give this answer to the next request, and return the request."""
         request = await self.receive(command)
@@ -131,16 +146,8 @@ class StreamServer(Peer):
             end = min(start + request.message.max_count, last + 1)
             self.send(READ_COMPLETED, request.correlation, page(range(start, end), end, end=end > last, last=last))
 
-        def read_back(request):
-            # A live subscription reads its last event again. Questions for the end wait for `receive`.
-            number = request.message.from_event_number
-            if number < 0:
-                self._put.send_nowait(request)
-            else:
-                self.send(READ_BACK_COMPLETED, request.correlation, page([number], number - 1, last=last))
-
         self.handlers[READ] = read
-        self.handlers.setdefault(READ_BACK, read_back)
+        self._last = last
         self.handlers[SUBSCRIBE] = lambda request: self.send_bytes(
             encode(CONFIRMATION, request.correlation, confirmed(last)) + pushed(request, *then)
         )

@@ -150,15 +150,17 @@ class Peer:
         command = request.command
         if command == Command.SUBSCRIBE_TO_STREAM:
             self._just_subscribed.add(request.message.event_stream_id)
-        if command == Command.READ_STREAM_EVENTS_BACKWARD:
-            stream, start = request.message.event_stream_id, request.message.from_event_number
-            answer = schema.ReadStreamEventsCompleted(is_end_of_stream=True)
-        elif command == Command.READ_ALL_EVENTS_BACKWARD:
-            stream, start = "", request.message.commit_position
-            answer = schema.ReadAllEventsCompleted()
+        if command == Command.READ_STREAM_EVENTS_BACKWARD and request.message.from_event_number >= 0:
+            stream, answer = request.message.event_stream_id, schema.ReadStreamEventsCompleted(is_end_of_stream=True)
+        elif command == Command.READ_ALL_EVENTS_FORWARD:
+            stream, answer = "", schema.ReadAllEventsCompleted()
         else:
             return None
-        if stream not in self._just_subscribed or start != -1 or request.message.require_master:
+        if (
+            stream not in self._just_subscribed
+            or request.message.max_count != 1
+            or not request.message.resolve_link_tos
+        ):
             return None
         self._just_subscribed.remove(stream)
         return answer_to(command), answer

@@ -18,7 +18,7 @@ from trio_extreme.errors import (
 from trio_extreme.model.metadata import StreamMetadata
 from trio_extreme.model.values import ANY, Position
 from trio_extreme.operations.metadata import ReadDefaultAcl, ReadMetadata, SetMetadata
-from trio_extreme.operations.reading import LAST, ReadAll, ReadEvent, ReadStream
+from trio_extreme.operations.reading import LAST, LogReadFailed, ReadAll, ReadEvent, ReadStream
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
@@ -77,7 +77,7 @@ def test_a_server_that_leaves_out_zeros_skips_no_events(at, following, may_skip)
         (FROM_END, StreamResult.Error, ServerError, "answered with an error: why"),
         (FROM_END, StreamResult.NotModified, ProtocolError, "result 3"),
         (ALL_FORWARD, AllResult.AccessDenied, AccessDenied, "may not read the log"),
-        (ALL_FORWARD, AllResult.Error, ServerError, "cannot be read at C:10/P:9: is that the position .*: why"),
+        (ALL_FORWARD, AllResult.Error, LogReadFailed, "has failed to read its log at C:10/P:9: why"),
         (ALL_FORWARD, AllResult.NotModified, ProtocolError, "result 1"),
     ],
 )

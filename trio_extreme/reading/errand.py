@@ -82,6 +82,26 @@ class Errand[T]:
             done.set()
 
 
+class SharedCall[T]:
+    """Gives each caller the result of a call that begins after it has asked. Those who wait together share one."""
+
+    def __init__(self, function: Callable[..., Awaitable[T]]) -> None:
+        self._function = function
+        self._turn = trio.Lock()
+        self._begun = self._done = 0
+        self._result: T
+
+    async def __call__(self, *arguments: object, is_valid: Callable[[T], bool] | None = None) -> T:
+        """Return the function's result. An earlier result serves too if `is_valid` accepts it."""
+        begun = self._begun
+        async with self._turn:
+            if self._done <= begun and not (self._done and is_valid and is_valid(self._result)):
+                self._begun += 1
+                self._result = await self._function(*arguments)
+                self._done = self._begun
+            return self._result
+
+
 @defers_ctrl_c
 async def _wait_shielded(done: trio.Event) -> None:
     with trio.CancelScope(shield=True):

@@ -420,10 +420,11 @@ async def test_reached_checks_each_server_once(conn, node, seen, store, monkeypa
     await conn.append("people", new_events(2))
     await build(listen(conn, seen, checkpoints=store))
     observer = listen(conn, seen, checkpoints=store)
-    monkeypatch.setattr(conn, "read_event", read := AsyncMock(wraps=conn.read_event))
+    monkeypatch.setattr(conn._engine.requests, "call", call := AsyncMock(wraps=conn._engine.requests.call))
     for _ in range(100):
         await observer.reached(1)
-    assert read.call_count == 1
+    # The end of the stream, and the last handled event.
+    assert call.call_count == 2
 
 
 @each_kind
@@ -581,13 +582,14 @@ async def store_position(conn, store, offset):
 
 
 @with_indexes
-async def test_a_scavenged_position_is_read_once_and_causes_no_alarm(conn, node, store, seen):
+async def test_a_scavenged_position_is_read_only_at_the_start_and_causes_no_alarm(conn, node, store, seen):
     is_check = await store_position(conn, store, 0)
     await scavenge(conn, people=1)
     reads = record_reads(node)
     listener = listen(conn, seen, checkpoints=store, **INDEX)
     async with serving(listener) as service:
-        assert (problem_of(service), len(seen.checkpoints), sum(map(is_check, reads))) == (None, 2, 1)
+        # One read tests the position, and one looks for an event whose id the checkpoint lacks.
+        assert (problem_of(service), len(seen.checkpoints), sum(map(is_check, reads))) == (None, 2, 2)
         await listener.pause()
         reads.clear()
         listener.resume()

@@ -1,21 +1,31 @@
 """Keeps a translated checkpoint tied to its log: its witness must be the source's, and becomes the target's."""
 
-from trio_extreme.checkpoints.witnesses import Witness, origin_of
+from contextlib import suppress
+
+from trio_extreme.checkpoints.witnesses import Witness
 from trio_extreme.copying.consumers.markers import find_event
 from trio_extreme.copying.links import follow_link
-from trio_extreme.copying.reading.servers import Source
+from trio_extreme.copying.reading.servers import Server, Source
 from trio_extreme.copying.state.pair import Pair
 from trio_extreme.errors import CheckpointError
 from trio_extreme.model.advice import REPEATS_SIDE_EFFECTS
 from trio_extreme.model.events import Event
 from trio_extreme.model.values import Position
+from trio_extreme.reading.same_log import LogCheck
+from trio_extreme.reading.witnesses import Answer, Witness as Compared, origin_of
 
 
 async def refuse_other_log(source: Source, stream: str, witness: Witness, where: str) -> None:
     """Raise `CheckpointError` if the source has another event in the place of a witness."""
-    record, event = await _read(source, stream, witness.checkpoint)
-    if record is None or event is None or event.is_system or witness.is_event(record) or witness.is_event(event):
-        return
+    place = witness.checkpoint
+    with suppress(CheckpointError):
+        if isinstance(source, Server) and isinstance(place, Position):
+            check = LogCheck(source.conn._engine, where, stream, None)  # noqa: SLF001 - the library's own check
+            check.witness, check.furthest = Compared(*witness), place
+            await check.wait()
+            return
+        if Compared(*witness).compare(*await _read(source, stream, place)) is not Answer.ANOTHER:
+            return
     raise CheckpointError(
         f"{where} is not translated: the source has another event at {witness.checkpoint} than its listener has "
         "handled; if the listener last ran on the target, it needs no translation; otherwise translate it from its own "
@@ -25,8 +35,7 @@ async def refuse_other_log(source: Source, stream: str, witness: Witness, where:
 
 async def has_witness(source: Source, stream: str, witness: Witness) -> bool:
     """Return whether the source has the event of a witness, in its place."""
-    found = await _read(source, stream, witness.checkpoint)
-    return any(event is not None and witness.is_event(event) for event in found)
+    return Compared(*witness).compare(*await _read(source, stream, witness.checkpoint)) is Answer.SAME
 
 
 async def translate_witness(pair: Pair, stream: str, witness: Witness, checkpoint: int | Position) -> Witness | None:

@@ -8,8 +8,9 @@ from trio_extreme.client.connection import Connection
 from trio_extreme.copying.calls import retry
 from trio_extreme.copying.reading.servers import Source
 from trio_extreme.model.events import TOMBSTONE_TYPE, NewEvent
+from trio_extreme.reading.witnesses import PLACEHOLDER_TYPE
 
-PLACEHOLDER_TYPE = "$copy-placeholder"
+__all__ = ["PLACEHOLDER_TYPE"]
 
 _BATCH = 2000
 

@@ -13,16 +13,10 @@ from trio_extreme.errors import CheckpointBeyondEnd
 from trio_extreme.listeners.failures.retry_logging import Outage, logger
 from trio_extreme.listeners.progress import is_before
 from trio_extreme.listeners.runners.runner import DATABASE_DELAY, Runner
-from trio_extreme.listeners.sources.other_logs import (
-    CheckpointOfOtherLog,
-    Misfit,
-    OtherLogCheck,
-    furthest_of,
-    needs_read,
-)
 from trio_extreme.listeners.sources.restores import FITTING, until_fitting
 from trio_extreme.listeners.waiting.stalls import Waits
 from trio_extreme.model.values import Position
+from trio_extreme.reading.same_log import CheckpointOfOtherLog, Misfit
 
 
 class CheckpointCheck:
@@ -102,19 +96,10 @@ class CheckpointCheck:
 
     async def _check(self, stored: Known, end: int | Position | None) -> None:
         runner = self._runner
-        source = runner.source
-        server = source.server
-        is_new = server != runner.fitting_server
-        furthest = furthest_of(source, stored.checkpoints)
-        check = OtherLogCheck(
-            source,
-            self._who,
-            furthest,
-            stored.witness if is_new else None,
-            compares_end=furthest is not None and (end is None or is_before(end, furthest)),
-            reads_log=is_new and needs_read(source, stored.checkpoints),
-        )
-        await check.run()
+        server = runner.source.server
+        check = runner.source.new_check(self._who, stored)
+        if server != runner.fitting_server or (check.furthest is not None and is_before(end, check.furthest)):
+            await check.wait()
         # A listener that has just started may have yet to load its checkpoint.
         if stored.checkpoints:
             runner.fitting_server = server

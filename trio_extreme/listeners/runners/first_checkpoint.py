@@ -11,12 +11,12 @@ from typing import Any
 import trio
 
 from trio_extreme.checkpoints.texts import BEFORE_FIRST
-from trio_extreme.checkpoints.witnesses import origin_of
 from trio_extreme.errors import AccessDenied, BadRequest, NotMaster, StreamNotFound, TemporaryError, Unsupported
 from trio_extreme.listeners.failures.retry_logging import Outage
 from trio_extreme.listeners.sources.source import Source
 from trio_extreme.model.values import ALL, END, Position
 from trio_extreme.operations.reading import LAST, RECREATION_TIMEOUT, ProbeStream, ReadStream, SearchStream
+from trio_extreme.reading.witnesses import origin_of
 
 STORING_END = "the active replica to store the checkpoint for start=END"
 

@@ -19,10 +19,9 @@ from trio_extreme.checkpoints.witnesses import Known
 from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.failures.retry_logging import Outage
 from trio_extreme.listeners.handlers import STOP
-from trio_extreme.listeners.sources.other_logs import has_witness
 from trio_extreme.listeners.sources.source import Source, checkpoint_before
 from trio_extreme.model.events import Event
-from trio_extreme.model.notices import CaughtUp, Checkpoint, Notice, Reconnected, StreamMissing
+from trio_extreme.model.notices import CaughtUp, Checkpoint, Notice, StreamMissing
 from trio_extreme.model.values import START, Position
 from trio_extreme.operations.reading import RECREATION_TIMEOUT
 
@@ -63,7 +62,6 @@ class PatchEvents:
             server = source.server
             done = self._done
             if await self._has_server_reached():
-                await self._check_log()
                 await self._read()
                 if self._is_complete or (await self._has_index_reached() and source.server == server):
                     return
@@ -82,10 +80,6 @@ class PatchEvents:
             return True
         return await Outage(self._who, "the server").retry(partial(self._source.has_reached, self._last))
 
-    async def _check_log(self) -> None:
-        if self._witness is not None:
-            await Outage(self._who, "the server").retry(partial(has_witness, self._source, self._who, self._witness))
-
     async def _has_index_reached(self) -> bool:
         if not self._source.may_use_index:
             return True
@@ -102,13 +96,12 @@ class PatchEvents:
         """Handle the events that the server has. Return False if the stream was missing from the start."""
         after = self._done
         async with self._source.subscribe(after=after, start=self._first if after is None else START) as events:
+            events._use_check(self._source.new_check(self._who, Known((), self._witness)))
             async for item in events.with_notices():
                 if isinstance(item, StreamMissing):
                     return self._done != after
                 if isinstance(item, Checkpoint):
                     self._advance(item.position)
-                elif isinstance(item, Reconnected):
-                    await self._check_log()
                 elif not isinstance(item, Notice):
                     await self._take(item)
                 if self._is_complete or isinstance(item, CaughtUp):

@@ -13,6 +13,10 @@ from typing import Any
 
 import trio
 
+from trio_extreme.reading.errand import SharedCall
+
+__all__ = ["SharedCall", "Waiter", "Waiters"]
+
 
 class Waiter:
     """A task that waits for a checkpoint."""
@@ -121,28 +125,3 @@ class Waiters:
             heapify(self.heap)
         while self.heap and self.heap[0][2].is_done:
             heappop(self.heap)
-
-
-class SharedCall[T]:
-    """Gives each caller the result of a call that begins after it has asked. Those who wait together share one."""
-
-    def __init__(self, function: Callable[[], Awaitable[T]]) -> None:
-        self._function = function
-        self._begun = 0
-        self._done = 0
-        self._running: trio.Event | None = None
-
-    async def __call__(self) -> T:
-        wanted = self._begun + 1
-        while self._running is not None and self._done < wanted:
-            await self._running.wait()
-        if self._done < wanted:
-            self._begun = self._begun + 1
-            self._running = trio.Event()
-            try:
-                self._result = await self._function()
-                self._done = self._begun
-            finally:
-                self._running.set()
-                self._running = None
-        return self._result
