@@ -129,9 +129,9 @@ def test_the_class_the_options_and_the_hooks_of_a_sessionmaker_apply(driver, sta
     shop.append(4)
     start(plain(driver, handle), store=SqlAlchemyCheckpoints(sessions), batch=batch, on_error=PARK).until_at(3)
     assert (shop.rows(), shop.parked()) == ([0, 1, 3], [2])
-    assert [each for each in calls if each != "after_rollback"] == [
-        "before_commit after_begin after_flush after_commit"
-    ] * 3
+    flushed = "before_commit after_begin after_flush"
+    undone = [f"{flushed} after_rollback"] * (2 if batch else 0)
+    assert [each for each in calls if each != "after_rollback"] == undone + [f"{flushed} after_commit"] * 3
     assert "after_rollback" in calls
 
 

@@ -2,7 +2,8 @@
 
 Rule 1: a call of a handler sees nothing of an earlier event's session, also in a batch.
 Rule 2: the session is committed when the handler returns. That runs its `before_commit` hooks and flushes it, but
-leaves the store's transaction open. So its `after_commit` hooks are postponed.
+leaves the store's transaction open. So the hooks for the outcome are postponed until the store commits or rolls back:
+`after_commit` or `after_rollback`, and `after_transaction_end`, which follows either.
 Rule 3: a new session costs half as much as a short statement. So one that has only run statements, and has no object,
 hook or changed option, is kept for the next event of its batch. Only its open transaction could tell it from a new
 one, and that ends before any method that would notice.
@@ -21,11 +22,16 @@ from sqlalchemy import event, orm
 lazy from sqlalchemy.ext.asyncio import AsyncSession
 
 from trio_extreme.checkpoints.drivers.framework import Tolerated, call_each
-from trio_extreme.errors import InvalidArgument
+from trio_extreme.errors import CheckpointError, InvalidArgument
 
 _all_hooks = attrgetter(*[name for name in vars(orm.SessionEvents) if name[0] != "_" and name != "dispatch"])
 
 _NOTICE_TRANSACTION = ("begin", "connection", "get_transaction", "in_transaction", "rollback")
+
+_COMMITTED_TWICE = (
+    "the handler has used its session after db.commit(). Its before_commit hooks would run again before its "
+    "after_commit and after_transaction_end hooks, which wait for the listener's commit: call db.flush() instead"
+)
 
 _TAKE_STATEMENT = ("execute", "scalar", "scalars")
 
@@ -170,25 +176,47 @@ class HandlerSession:
         return not (has_hooks or has_work)
 
     def commit(self) -> bool:
-        """Flush the session as a commit does. Return whether `run_hooks` has to follow the real commit."""
+        """Flush the session as a commit does. Return whether hooks wait for the outcome of the store's transaction."""
         session = self._session
         # In an ordinary commit, the hooks run before the objects expire.
         session.expire_on_commit = False
         if session.in_transaction() or not self._hooks.commits:
             (session.get_transaction() or session.begin()).commit()
-        if not self._hooks.listeners:
+        if not self._hooks.ended:
             session.close()
             return False
+        if len(self._hooks.ended) > 1 and session.dispatch.before_commit and session.dispatch.after_transaction_end:
+            # One hook may have written the rows of a queue that the other has not yet cleared.
+            raise CheckpointError(_COMMITTED_TWICE)
         session.get_bind = _reject_statement
         return True
 
     def run_hooks(self, tolerated: Tolerated) -> list[Exception]:
-        """Call the `after_commit` hooks once for each commit, and return their errors."""
-        hooks = [partial(hook, self._session) for hook in self._hooks.listeners]
+        """Call the hooks that follow each commit of the session, and return their errors."""
+        session = self._session
+        errors: list[Exception] = []
         try:
-            return call_each(hooks * self._hooks.commits, tolerated)
+            for transaction in self._hooks.take_ended():
+                if all(isinstance(error, tolerated) for error in errors):
+                    errors += call_each([partial(hook, session) for hook in self._hooks.listeners], tolerated)
+                # As in SQLAlchemy, the transaction ends even if a hook has failed.
+                ending = [partial(hook, session, transaction) for hook in session.dispatch.after_transaction_end]
+                errors += call_each(ending, tolerated)
         finally:
-            self._session.close()
+            session.close()
+        return errors
+
+    def run_rollback_hooks(self) -> None:
+        """Call the hooks of a rollback, because the store has rolled back what the session has committed."""
+        session = self._session
+        hooks = session.dispatch
+        try:
+            for transaction in self._hooks.take_ended():
+                hooks.after_rollback(session)
+                hooks.after_transaction_end(session, transaction)
+                hooks.after_soft_rollback(session, transaction)
+        finally:
+            session.close()
 
     def close(self) -> None:
         self._session.close()
@@ -197,15 +225,17 @@ class HandlerSession:
         try:
             self._session.rollback()
         finally:
-            self._session.close()
+            self.run_rollback_hooks()
 
 
 class _PostponedHooks:
-    """Replaces the `after_commit` listeners of a session, and counts its commits. SQLAlchemy has no option for that."""
+    """Replaces the `after_commit` listeners of a session, and notes its commits. SQLAlchemy has no option for that."""
 
     def __init__(self, session: Any) -> None:
         self.listeners = session.dispatch.after_commit
         self.commits = 0
+        #: The committed transactions whose hooks are postponed.
+        self.ended: list[orm.SessionTransaction] = []
 
     def __bool__(self) -> bool:
         return bool(self.commits or self.listeners)
@@ -214,8 +244,20 @@ class _PostponedHooks:
         if session.in_nested_transaction():
             # The release of a savepoint calls them too.
             self.listeners(session)
-        else:
-            self.commits += 1
+            return
+        self.commits += 1
+        hooks: Any = session.dispatch
+        if self.listeners or hooks.after_rollback or hooks.after_soft_rollback:
+            # SQLAlchemy calls it next.
+            hooks.after_transaction_end = partial(self._postpone_end, hooks.after_transaction_end)
+
+    def _postpone_end(self, listeners: object, session: Any, transaction: orm.SessionTransaction) -> None:
+        session.dispatch.after_transaction_end = listeners
+        self.ended.append(transaction)
+
+    def take_ended(self) -> list[orm.SessionTransaction]:
+        ended, self.ended = self.ended, []
+        return ended
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.listeners, name)
