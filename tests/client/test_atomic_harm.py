@@ -1,6 +1,7 @@
 """Atomic appends that would harm a server: the node suffers as one does, and the client refuses them."""
 
 import pytest
+from google.protobuf.json_format import ParseDict
 
 from tests.grpc.client import open_client
 from tests.support.grpc_nodes import open_over_grpc, types_in
@@ -16,7 +17,9 @@ async def append_unchecked(node, *streams, properties=None):
     fields = {"schema": {"format": "SCHEMA_FORMAT_BYTES", "name": "x"}, "properties": properties or {}}
     async with open_client(node, "admin:changeit") as client:
         call = client.call("StreamsService/AppendRecords")
-        await call.send({"records": [{"stream": one, **fields} for one in streams]}, end=True)
+        # A constructor does not convert plain values to those of `properties`.
+        request = ParseDict({"records": [{"stream": one, **fields} for one in streams]}, call.method.request())
+        await call.send({"records": request.records}, end=True)
         await call.ended.wait()
     assert call.code == "OK"
 

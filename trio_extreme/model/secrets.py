@@ -65,7 +65,7 @@ def _clear(error: BaseException | None, seen: set[int]) -> None:
     if error is None or id(error) in seen:
         return
     seen.add(id(error))
-    # Not `traceback.clear_frames`, because importing that module would make `--help` a sixth slower.
+    # Not `traceback.clear_frames`, because importing that module would slow down `--help`.
     entry = error.__traceback__
     while entry is not None:
         # A running or suspended frame cannot be cleared.
