@@ -42,6 +42,7 @@ def infer(event: Event) -> None:
     assert_type(EventTypes(PaidOr[Refunded]), EventTypes[Paid | Refunded])
     assert_type(EventTypes(Described), EventTypes[Paid | Refunded])
     assert_type(types.decode(event), Paid | Refunded | None)
+    assert_type(event.parse(Only), Paid)
     assert_type(types.names(Payment), tuple[str, ...])
     types.add(Only, name="paid")
     types.add(int)  # type: ignore[arg-type]
