@@ -67,8 +67,8 @@ class Coverage:
     def record(self) -> str:
         """The part of the text that is in format 5, which may be empty."""
         by_count: dict[int, str] = {}
-        for type, count in sorted(self.functions.items()):
-            by_count[count] = by_count.get(count, "") + type
+        for key, count in sorted(self.functions.items()):
+            by_count[count] = by_count.get(count, "") + key
         fields = {
             "filter": _list_filter(self.filter),
             "earlier": [[_list_filter(each.filter), str(each.until)] for each in self.earlier],
