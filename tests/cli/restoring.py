@@ -44,7 +44,9 @@ class Shop:
 
     def _start(self, age):
         path = self.folder / "server/log"
-        self.server = self._start_server(version="23.10", projections=True, path=path, now=lambda: time.time() - age)
+        # Before 24.10, a listener over gRPC waits twenty seconds until a failed read counts as another log.
+        version = "26.1" if self._grpc else "23.10"
+        self.server = self._start_server(version=version, projections=True, path=path, now=lambda: time.time() - age)
         self.url = url_of(self.server, grpc=self._grpc)
         settle(self.server)
 

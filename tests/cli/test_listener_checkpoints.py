@@ -1,7 +1,9 @@
 """`listeners rename`, `move` and `rewind` change all of a listener's rows or none, and only while it is stopped."""
 
+import re
 import time
 from contextlib import contextmanager
+from uuid import uuid4
 
 import pytest
 import trio
@@ -215,12 +217,12 @@ def test_a_partition_that_was_behind_skips_nothing(shop):
     shop.stream = "$ce-order"
     shop.options = {"partitions": 2}
     shop.lose_orders(range(1, 9), "mailer")
-    # As if one partition had been stuck at its first event. Its witness stays that of a lost event.
-    behind = "regexp_replace(checkpoint, ': [0-9]+@', ': -1@')"
+    # As if one partition had been stuck at its first event. Its witness is a lost event of the other partition.
+    behind = f"regexp_replace(checkpoint, ': .*', ': -1@$ce-order;9={uuid4()}')"
     shop.model.query(f"UPDATE trio_extreme_checkpoints SET checkpoint = {behind} WHERE name = 'mailer'")  # noqa: S608 - ours
     shop.order(10, 11, 12)
     assert rewind(shop).code == 0
-    assert [text.rpartition(": ")[2] for _, text in shop.checkpoints()] == ["-1@$ce-order", "7@$ce-order"]
+    assert [re.search(": (.+?)@", text)[1] for _, text in shop.checkpoints()] == ["-1", "7"]
     shop.sent.clear()
     shop.work("mailer")
     assert {10, 11, 12} < set(shop.sent) < {*range(1, 9), 10, 11, 12}
