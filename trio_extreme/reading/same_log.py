@@ -102,7 +102,7 @@ class LogCheck:
         if checkpoint is not None and (self._checkpoint is None or checkpoint > self._checkpoint):
             self._unknown = [each for each in self._unknown if each.checkpoint > checkpoint]
         try:
-            if self._compares_end and self.end.is_due:
+            if self._compares_end:
                 await self.end.refuse_past_end(self._checkpoint)
                 self._compares_end = self.end.recheck_at is not None
             self._unknown = [each for each in self._unknown if await self._ask(each) is Answer.UNKNOWN]

@@ -26,7 +26,7 @@ from typing import NamedTuple
 from trio_extreme.copying.reading.servers import Source
 from trio_extreme.copying.state.record import PROGRESS, copies_in
 from trio_extreme.copying.writing.placeholders import PLACEHOLDER_TYPE
-from trio_extreme.errors import BadRequest, CheckpointError, InvalidArgument, ServerError
+from trio_extreme.errors import CheckpointError, InvalidArgument
 from trio_extreme.model.events import YEAR_1970, LogEvent
 from trio_extreme.model.values import Position
 
@@ -138,16 +138,7 @@ async def find_landmarks(side: Source) -> Landmarks:
 
 async def find_event(side: Source, position: Position) -> LogEvent | None:
     """Return the event at a position that may be from another log."""
-    newest = await side.last_in_log()
-    if newest is None or newest.position < position:
-        return None
-    try:
-        return await side.event_at(position)
-    except ServerError as error:
-        if type(error) not in (ServerError, BadRequest):
-            raise
-        # Servers refuse a position in the middle of a record.
-        return None
+    return (await side.look_at(position))[1]
 
 
 async def _has_landmark(side: Source, landmarks: Landmarks) -> bool:

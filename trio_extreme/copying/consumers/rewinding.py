@@ -17,7 +17,7 @@ from trio_extreme.checkpoints.row_names import owner_of, row_name
 from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable
 from trio_extreme.checkpoints.sql.store import SqlCheckpoints, open_session
 from trio_extreme.checkpoints.texts import coverage_of, explain_member, to_text
-from trio_extreme.checkpoints.witnesses import furthest_witness, origin_of, split_witness
+from trio_extreme.checkpoints.witnesses import furthest_witness, split_witness
 from trio_extreme.client.connection import Connection
 from trio_extreme.copying.consumers.checkpoints import parse_text
 from trio_extreme.copying.consumers.positions import BEFORE_STREAM
@@ -29,6 +29,7 @@ from trio_extreme.listeners.service.stopped import ListenerRunning, load_rows, o
 from trio_extreme.model.events import Event
 from trio_extreme.model.values import ALL
 from trio_extreme.reading.readers import StreamReader
+from trio_extreme.reading.witnesses import origin_of
 
 
 class Boundary(NamedTuple):

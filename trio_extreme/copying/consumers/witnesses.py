@@ -2,7 +2,6 @@
 
 from contextlib import suppress
 
-from trio_extreme.checkpoints.witnesses import Witness
 from trio_extreme.copying.consumers.markers import find_event
 from trio_extreme.copying.links import follow_link
 from trio_extreme.copying.reading.servers import Server, Source
@@ -12,7 +11,7 @@ from trio_extreme.model.advice import REPEATS_SIDE_EFFECTS
 from trio_extreme.model.events import Event
 from trio_extreme.model.values import Position
 from trio_extreme.reading.same_log import LogCheck
-from trio_extreme.reading.witnesses import Answer, Witness as Compared, origin_of
+from trio_extreme.reading.witnesses import Answer, Witness, origin_of
 
 
 async def refuse_other_log(source: Source, stream: str, witness: Witness, where: str) -> None:
@@ -21,10 +20,10 @@ async def refuse_other_log(source: Source, stream: str, witness: Witness, where:
     with suppress(CheckpointError):
         if isinstance(source, Server) and isinstance(place, Position):
             check = LogCheck(source.conn._engine, where, stream, None)  # noqa: SLF001 - the library's own check
-            check.witness, check.furthest = Compared(*witness), place
+            check.witness, check.furthest = witness, place
             await check.wait()
             return
-        if Compared(*witness).compare(*await _read(source, stream, place)) is not Answer.ANOTHER:
+        if witness.compare(*await _read(source, stream, place)) is not Answer.ANOTHER:
             return
     raise CheckpointError(
         f"{where} is not translated: the source has another event at {witness.checkpoint} than its listener has "
@@ -35,7 +34,7 @@ async def refuse_other_log(source: Source, stream: str, witness: Witness, where:
 
 async def has_witness(source: Source, stream: str, witness: Witness) -> bool:
     """Return whether the source has the event of a witness, in its place."""
-    return Compared(*witness).compare(*await _read(source, stream, witness.checkpoint)) is Answer.SAME
+    return witness.compare(*await _read(source, stream, witness.checkpoint)) is Answer.SAME
 
 
 async def translate_witness(pair: Pair, stream: str, witness: Witness, checkpoint: int | Position) -> Witness | None:

@@ -55,18 +55,15 @@ class CheckpointCheck:
         async with self._turn:
             if end is None and not self.is_due:
                 return True
-            stored = runner.known_checkpoints() if runner.has_run and not runner.current.has_ended else None
-            # A rebuild may have reset the checkpoints, for example while the check waited for a leader.
-            with suppress(CheckpointBeyondEnd, CheckpointOfOtherLog):
-                if stored is not None:
-                    await self._check(stored, end)
-                    return True
+            is_running = runner.has_run and not runner.current.has_ended
+            stored = runner.known_checkpoints() if is_running else await self._load()
             while True:
-                stored = await self._load()
                 try:
                     await self._check(stored, end)
                 except (CheckpointBeyondEnd, CheckpointOfOtherLog) as error:
-                    if await self._load() == stored:  # noqa: ASYNC120 - the next call finds it too
+                    # A rebuild may have reset the checkpoints, for example while the check waited for a leader.
+                    checked, stored = stored, await self._load()  # noqa: ASYNC120 - the next call finds it too
+                    if stored == checked:
                         await self._raise_or_wait(error, stored)  # noqa: ASYNC120 - as above
                         return False
                 else:
