@@ -118,7 +118,10 @@ async def _listen(conn: Any, store: Any, sql: str | None = None, batch: int | No
 
     handlers = api.Handlers()
     handlers.on(Sold)(count if sql else stop_at_the_end)
-    await api.Listener(conn, STREAM, handlers, checkpoints=store, name=uuid4().hex, start=START, batch=batch).run()
+    name = uuid4().hex
+    # In PostgreSQL, the earlier runs have left their checkpoints and their rows.
+    adds_to = {name: ["sales"] if sql else []}
+    await api.Listener(conn, STREAM, handlers, checkpoints=store, name=name, adds_to=adds_to, batch=batch).run()
 
 
 def _on_trio(work: Callable[[Connection], Awaitable[None]], places: Places, times: Times) -> None:

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from tests.bridge.using import PATIENCE, handled_by, in_thread, write
-from trio_extreme import START, STOP, FileCheckpoints, MemoryCheckpoints, SqliteCheckpoints, blocking
+from trio_extreme import STOP, FileCheckpoints, MemoryCheckpoints, SqliteCheckpoints, blocking
 from trio_extreme.checkpoints import run_blocking
 
 COUNT = 10
@@ -29,7 +29,8 @@ def test_listeners_of_several_connections_share_a_store(settings, tmp_path, kind
 
     def listen(name):
         with blocking.open_connection(settings) as conn:
-            blocking.Listener(conn, "people", handle, checkpoints=store, name=name, start=START, standby=standby).run()
+            options = {"name": name, "adds_to": {name: []}, "standby": standby}
+            blocking.Listener(conn, "people", handle, checkpoints=store, **options).run()
 
     for listening in [in_thread(listen, name) for name in "abc"]:
         listening.result(PATIENCE)

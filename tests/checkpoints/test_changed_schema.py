@@ -1,6 +1,5 @@
 """A listener without a checkpoint does not start if another schema has one, because it would repeat all events."""
 
-import logging
 import re
 
 import psycopg
@@ -11,7 +10,7 @@ from tests.bridge.using import write
 from tests.checkpoints.drivers import DRIVERS, handlers_of
 from tests.checkpoints.shop import settings
 from tests.support.postgres import PASSWORD, query
-from trio_extreme import ALL, START, STOP, CheckpointError, Filter, blocking
+from trio_extreme import ALL, STOP, CheckpointError, Filter, blocking
 from trio_extreme.checkpoints.sql.postgres import other_schemas, tables
 from trio_extreme.checkpoints.sql.statements import POSTGRES
 from trio_extreme.listeners.service.overview import load_overview
@@ -73,15 +72,13 @@ def schemas_in(errors):
     [(None, "second", {}), (None, "second", {"partitions": 2}), ('Bl"ue %s', None, {"standby": True})],
 )
 @pytest.mark.usefixtures("patient")
-def test_a_change_of_the_schema_is_rejected(deploy, dsn, caplog, request, *, before, after, options):
+def test_a_change_of_the_schema_is_rejected(deploy, dsn, request, *, before, after, options):
     # The fixture cannot drop a schema whose name needs quotation marks.
     request.addfinalizer(lambda: query(dsn, SQL("DROP SCHEMA {} CASCADE").format(Identifier(before or after))))
-    caplog.set_level(logging.INFO)
     assert deploy(before, **options) == []
     for _ in range(2):
         assert schemas_in(deploy(after, **options)) == [before or "public"]
-    assert deploy(after, start=START, **options) == []
-    assert caplog.text.count("has no checkpoint") == 1
+    assert deploy(after, adds_to={"mail": []}, **options) == []
     assert deploy(after, **options) == []
 
 

@@ -12,7 +12,7 @@ from tests.checkpoints.drivers import ALCHEMY, Alchemy, each_driver, inserting, 
 from tests.checkpoints.models import ROWS, SETUP, SqliteModel
 from tests.checkpoints.orm import INSERT, SQLITE, Base, Line, Order, Seen, offset, plain, sessions_of
 from tests.checkpoints.shop import PARK, settings, shop, start
-from trio_extreme import START, InvalidArgument, Retry
+from trio_extreme import InvalidArgument, Retry
 from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints
 
 __all__ = ["settings", "shop", "start"]
@@ -280,7 +280,8 @@ def test_tenants_with_their_own_names_can_set_the_map_in_the_handler(settings, t
         model.query(SETUP)
         with replicas(SQLITE, settings, None) as start_replica:
             store = SqlAlchemyCheckpoints(engine)
-            start_replica(plain(SQLITE, partial(handle, tenant)), store=store, name=tenant, start=START).until_at(1)
+            options = {"name": tenant, "adds_to": {tenant: []}}
+            start_replica(plain(SQLITE, partial(handle, tenant)), store=store, **options).until_at(1)
     assert [model.rows() for model in models.values()] == [[0, 1], [0, 1]]
 
 

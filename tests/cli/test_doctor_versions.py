@@ -9,7 +9,7 @@ import trio
 from tests.bridge.using import wait_until
 from tests.cli.diagnosing import add_table, fail, warnings_of
 from tests.support.postgres import PASSWORD, dsn, postgres, query
-from trio_extreme import START, DeadLetter, NewEvent, PostgresCheckpoints, blocking
+from trio_extreme import DeadLetter, NewEvent, PostgresCheckpoints, blocking
 
 __all__ = ["dsn", "postgres"]
 
@@ -31,7 +31,9 @@ def replica(server, dsn):
     @contextmanager
     def run(schema, handle=lambda *_: None):
         store = PostgresCheckpoints(dsn, schema=schema)
-        listener = blocking.Listener(conn, "loans", handle, checkpoints=store, on_error=DeadLetter(), start=START)
+        listener = blocking.Listener(
+            conn, "loans", handle, checkpoints=store, on_error=DeadLetter(), adds_to={"loans": []}
+        )
         table = f"{schema}.trio_extreme_replicas"
         with blocking.run_listeners(listener):
             listener.catch_up()

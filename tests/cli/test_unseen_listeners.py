@@ -11,7 +11,7 @@ from tests.browsing.test_page import view
 from tests.cli.diagnosing import add_table, fail, warnings_of
 from tests.cli.shell import run_on_terminal
 from tests.support.postgres import PASSWORD, dsn, postgres, query
-from trio_extreme import START, DeadLetter, NewEvent, PostgresCheckpoints, blocking, open_admin, open_connection
+from trio_extreme import DeadLetter, NewEvent, PostgresCheckpoints, blocking, open_admin, open_connection
 from trio_extreme.browsing import make_page
 from trio_extreme.checkpoints.sql.statements import POSTGRES
 from trio_extreme.embedded import open_node
@@ -135,7 +135,7 @@ def test_a_listener_and_its_rebuild_need_no_grant(server, watcher):
     store = PostgresCheckpoints(watcher)
     with blocking.open_connection(server.admin_url) as conn:
         listener = blocking.Listener(
-            conn, "loans", lambda event, db: seen.append(event), checkpoints=store, start=START
+            conn, "loans", lambda event, db: seen.append(event), checkpoints=store, adds_to={"loans": []}
         )
         with blocking.run_listeners(listener):
             wait_until(lambda: len(seen) == 1)

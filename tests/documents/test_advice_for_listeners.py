@@ -11,7 +11,7 @@ from dataclasses import make_dataclass, replace
 import pytest
 import trio
 
-from tests.listeners.dead_letters.bank import ACCOUNTS, SETUP
+from tests.listeners.dead_letters.bank import ACCOUNTS
 from tests.support.listening import running
 from tests.support.postgres import dsn, postgres
 from tests.support.two_replicas import postgres_service, service
@@ -185,19 +185,19 @@ async def test_a_second_service_starts_after_one_change(service):
     async def send(event, db):
         sent.append(event.number)
 
-    def second_service(model=None, mailer=None):
-        return run_listeners(service.listener(start=model), service.listener(send, name="mail", start=mailer))
+    def second_service(**mailer):
+        return run_listeners(service.listener(), service.listener(send, name="mail", **mailer))
 
     async def nothing(event, db):
         pass
 
     sent = []
     await service.work(nothing, name="bikes")
-    advice = r"'bikes', which this program does not use.*start=START to each new listener.*start=END"
+    advice = r"'bikes', which this program does not use.*adds_to=\{'mail': \[\]\}"
     with pytest.raises(CheckpointError, match=advice):
         async with second_service() as listeners:
             await listeners.settle()
-    async with second_service(START, END) as listeners:
+    async with second_service(start=END) as listeners:
         await service.write("a", rounds=1)
         await listeners.settle()
     assert (service.booked(), sent) == (service.written, [2])
@@ -295,11 +295,10 @@ async def test_a_listener_that_was_renamed_by_mistake(service):
 
 
 @pytest.mark.postgres
-@pytest.mark.parametrize("has_own_tables", [False, True])
-async def test_a_schema_that_was_changed_by_mistake(mock_clock, postgres_service, has_own_tables):
+async def test_a_schema_that_was_changed_by_mistake(mock_clock, postgres_service):
     service = postgres_service
     await service.work()
-    store = service.store(schema="typo", setup=SETUP if has_own_tables else "SELECT 1")
+    store = service.store(schema="typo", setup="SELECT 1")
     await refused(service.listener(checkpoints=store), "give its store schema='public'")
     await service.check(checkpoints=service.store(schema="public"))
 
@@ -353,12 +352,8 @@ async def test_two_read_models_that_have_shared_a_name(service, caplog, standby)
             # This is the commit of the other listener, whose process a lock in SQLite does not exclude.
             service.query("UPDATE trio_extreme_checkpoints SET checkpoint = replace(checkpoint, ':', ':9')")
             await service.write()
-    async with (
-        service.deployed(name="bookings", start=START) as first,
-        service.deployed(count, name="counts", start=START) as second,
-    ):
-        await first.rebuild(service.clear)
-        await second.rebuild(lambda db: db.execute("DELETE FROM counted"))
+    await service.listener(name="bookings", start=START).rebuild(service.clear)
+    await service.listener(count, name="counts", start=START).rebuild(lambda db: db.execute("DELETE FROM counted"))
     await check_both_models(service, name="bookings")
 
 

@@ -61,14 +61,8 @@ UPSERT = "INSERT INTO sales VALUES ('tea', 1) ON CONFLICT (item) DO UPDATE SET m
 
 
 def copy_for(table, page):
-    """Return the example of a guide as a second team would adapt it, with its own word for `sales`.
-
-    The second service says that it is new, as the error of its first start tells it to.
-    """
-    source = block_with("def make_listener", "python", page).replace("sales", table)
-    if table == TABLES[0]:
-        return source
-    return "from trio_extreme import START\n" + edited(source, ("batch=500", "batch=500, start=START"))
+    """Return the example of a guide as a second team would adapt it, with its own word for `sales`."""
+    return block_with("def make_listener", "python", page).replace("sales", table)
 
 
 @pytest.fixture

@@ -118,10 +118,10 @@ def test_another_name(play):
     @play
     async def _(service):
         for start in service.serve, service.run:
-            with pytest.raises(CheckpointError, match=r"pass name='seen'.*start=START"):
+            with pytest.raises(CheckpointError, match=r"listeners rename seen other.*adds_to="):
                 await start(name="other")
         assert await service.serve(name="seen") == [0, 1, 2]
-        assert await service.serve(name="other", start=START) == [0, 0, 1, 1, 2, 2]
+        assert await service.serve(name="other", adds_to={"other": ["seen"]}) == [0, 0, 1, 1, 2, 2]
 
 
 def test_another_stream_without_a_name(play):

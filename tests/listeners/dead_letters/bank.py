@@ -46,6 +46,7 @@ class Bank:
 
     def listener(self, handle=None, stream=ALL, **options):
         defaults = {"checkpoints": self.store(), "name": "balances", "on_error": DeadLetter()}
+        defaults["adds_to"] = {"other": ["booked"]}
         defaults |= {"filter": ACCOUNTS} if stream == ALL else {}
         return Listener(self.conn, stream, handle or self.book, **defaults | options)
 

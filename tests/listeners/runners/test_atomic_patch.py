@@ -15,7 +15,6 @@ from tests.support.listening import Seen, listen, running
 from trio_extreme import (
     ALL,
     END,
-    START,
     STOP,
     CheckpointError,
     Filter,
@@ -213,7 +212,7 @@ async def test_entries_that_are_gone_or_belong_to_another_listener_are_no_obstac
     bank.bad = {("account-a", 2)}
     await bank.write()
     for name in ("balances", "other"):
-        async with running(listener := bank.listener(name=name, start=START)):
+        async with running(listener := bank.listener(name=name)):
             await bank.catch_up(listener)
     bank.query(f"UPDATE {TABLE} SET is_gone = 1 WHERE listener = 'balances'")  # noqa: S608 - a constant
     await bank.listener().patch(seen := Seen(), atomic=True)

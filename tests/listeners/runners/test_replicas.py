@@ -15,7 +15,6 @@ from tests.support.listening import Seen, listen, running
 from trio_extreme import (
     ALL,
     END,
-    START,
     STOP,
     CheckpointError,
     Checkpoints,
@@ -111,7 +110,7 @@ async def test_replicas_without_transactions_take_over_within_two_seconds(conn, 
 async def test_one_replica_has_all_names_of_a_file(conn, path):
     ours, theirs = FileCheckpoints(path), FileCheckpoints(path)
     one, two = (listen(conn, Seen(), checkpoints=ours, name=name, standby=True) for name in ("one", "two"))
-    three = listen(conn, Seen(), checkpoints=theirs, name="three", standby=True, start=START)
+    three = listen(conn, Seen(), checkpoints=theirs, name="three", standby=True, adds_to={"three": []})
     written = await conn.append("people", new_events(1))
     async with trio.open_nursery() as nursery:
         async with running(one):

@@ -8,6 +8,7 @@ from trio_extreme.checkpoints.base import Checkpoints
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.listeners.dead_letters.monitor import DeadLetterMonitor
 from trio_extreme.listeners.delivery import MAX_CONCURRENCY, check_event_count
+from trio_extreme.listeners.diagnostics.renames import RenameCheck
 from trio_extreme.listeners.dispatch.concurrency import MAX_EVENTS, QUEUED_PER_WORKER
 from trio_extreme.listeners.failures.retry_skip_park import Append
 from trio_extreme.listeners.on_error import OnError
@@ -28,6 +29,7 @@ class ListenerOptions:
     batch: int | None
     drain_busy_keys: bool
     monitor: DeadLetterMonitor
+    renames: RenameCheck
 
     def __post_init__(self) -> None:
         if self.batch is not None:

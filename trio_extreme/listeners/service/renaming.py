@@ -3,13 +3,15 @@
 Rule 1: both the old and the new name are locked, so that no listener runs under either.
 Rule 2: the checkpoints of all partitions, the marker of `translate` and the dead letters move in one transaction.
 Rule 3: no checkpoint and no dead letter is overwritten. A removed listener leaves a marker, and a reduced number of
-partitions leaves empty rows. Those describe no checkpoint, and are replaced.
+partitions leaves empty rows. Those describe no checkpoint, and are replaced. So is the checkpoint of a listener that
+was started under the new name too early, and has written to no table.
 """
 
 from typing import Any
 
-from trio_extreme.checkpoints.row_names import owner_of
+from trio_extreme.checkpoints.row_names import FIRST_PASS, owner_of
 from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable
+from trio_extreme.checkpoints.sql.first_pass import Probe, Record
 from trio_extreme.checkpoints.sql.session import Session
 from trio_extreme.checkpoints.sql.store import SqlCheckpoints
 from trio_extreme.errors import CheckpointError
@@ -48,7 +50,9 @@ async def _find_leftovers(destination: Session) -> list[str]:
     name = destination.name
     rows = await load_rows(destination)
     has_checkpoint = any(text and owner_of(row, name).partition is not None for row, text in rows.items())
-    if has_checkpoint or await DeadLetterTable(destination).count():
+    record = Record.parse(rows.get(name + FIRST_PASS))
+    is_premature = record is not None and record.probe is not Probe.PASSED
+    if (has_checkpoint and not is_premature) or await DeadLetterTable(destination).count():
         raise NameTaken(f"another listener {name!r} has a checkpoint or dead letters there")
     return list(rows)
 
