@@ -280,8 +280,7 @@ def test_tenants_with_their_own_names_can_set_the_map_in_the_handler(settings, t
         model.query(SETUP)
         with replicas(SQLITE, settings, None) as start_replica:
             store = SqlAlchemyCheckpoints(engine)
-            options = {"name": tenant, "adds_to": {tenant: []}}
-            start_replica(plain(SQLITE, partial(handle, tenant)), store=store, **options).until_at(1)
+            start_replica(plain(SQLITE, partial(handle, tenant)), store=store, name=tenant).until_at(1)
     assert [model.rows() for model in models.values()] == [[0, 1], [0, 1]]
 
 

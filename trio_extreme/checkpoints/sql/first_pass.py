@@ -13,19 +13,17 @@ Rule 4: an empty text counts as no record, because the role may lack the permiss
 """
 
 import json
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from trio_extreme.checkpoints.row_names import FIRST_PASS
+from trio_extreme.checkpoints.sql.dead_letters import DEAD_LETTERS
+from trio_extreme.checkpoints.sql.session import Move, Session
 from trio_extreme.checkpoints.sql.table_use import OWN_PREFIX
 from trio_extreme.errors import CheckpointError
 
-if TYPE_CHECKING:
-    from trio_extreme.checkpoints.sql.session import Move, Session
-
 _FORMAT = 1
-_DEAD_LETTERS = f"{OWN_PREFIX}dead_letters"
 
 
 class Probe(StrEnum):
@@ -151,7 +149,7 @@ class FirstPass:
             self._tables = frozenset()
         if not session.is_probe:
             return
-        is_dead_letter = any(table.endswith(_DEAD_LETTERS) for table in written)
+        is_dead_letter = any(table.endswith(DEAD_LETTERS) for table in written)
         if _has_users_table(written):
             # `probe` changes when the next transaction finds this committed.
             _store(session, Record(self._tables, Probe.PASSED))
@@ -159,6 +157,6 @@ class FirstPass:
             self.probe = Probe.FAILED
             _store(session, Record(self._tables, Probe.FAILED))
 
-    def find_refusal(self, written: Iterable[str]) -> CheckpointError | None:
+    def find_refusal(self, written: set[str]) -> CheckpointError | None:
         tables = sorted(self._tables.intersection(written))
         return self.refuse(tables) if tables else None
