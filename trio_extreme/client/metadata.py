@@ -5,11 +5,13 @@
 Rule 1: a change holds the turn of its stream from its first read to its last write, so it keeps the call order.
 Rule 2: a write expects the version that was read. After a conflict the change waits, and starts again.
 Rule 3: no write checks a read that ends the call. If an election may be going on, the leader confirms that read.
+Rule 4: a change hands the document that it has written to the next change of the same user, which writes on top of it
+without a read. Only a read shows a hard delete, so that holds for the calls that had begun when the last read ended.
 """
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 import trio
 
@@ -100,6 +102,13 @@ async def update_metadata(
     return metadata if written is None else metadata.replace(version=written.last)
 
 
+class _Written[D](NamedTuple):
+    """What an earlier change has stored, and when the read was answered on which that change rests."""
+
+    document: D
+    read_at: float
+
+
 class _Change[D: (StreamMetadata, DefaultAcl)]:
     """One call. `read` and `write` make the operations for the document of the stream `owner`."""
 
@@ -119,6 +128,7 @@ class _Change[D: (StreamMetadata, DefaultAcl)]:
         self._write = partial(write, require_master=require_master)
         self._require_master = require_master
         self._deadline = engine.requests.deadline()
+        self._began = self._read_at = trio.current_time()
 
     async def replace(self, document: D, expected: int, credentials: Credentials | None) -> WriteResult:
         """Write a document, with the stored ACLs and `truncate_before` that it does not mention."""
@@ -146,31 +156,42 @@ class _Change[D: (StreamMetadata, DefaultAcl)]:
                 if wanted is None:
                     return stored, None
                 try:
-                    return wanted, await ask(self._write(wanted, stored.version))
+                    written = await ask(self._write(wanted, stored.version))
                 except WrongExpectedVersion:
                     # Random, so that the clients that have lost do not meet again.
                     delay = next(delays) * self._current.rng.uniform(0.5, 1)
                     if trio.current_time() + delay + _FIRST_DELAY >= self._deadline:
                         raise
+                else:
+                    # Parsed, so that it equals the result of a read.
+                    result = _Written(type(wanted).parse(wanted.to_json(), version=written.last), self._read_at)
+                    self._requests.answer_next(self._owner, self._read(), credentials, result)
+                    return wanted, written
                 await self._pause(delay)
 
     async def _read_and_revise(self, ask: Ask, revise: Callable[[D], D | None], expected: int) -> tuple[D, D | None]:
-        stored = await self._read_at_least(ask, expected)
+        first: D | _Written[D] = await ask(self._read())
+        if isinstance(first, _Written):
+            if self._began <= first.read_at and _leads_to_write(revise, first.document):
+                self._read_at = first.read_at
+                return first.document, revise(first.document)
+            first = await ask(self._read())
+        self._read_at = trio.current_time()
+        stored = await self._read_at_least(ask, first, expected)
         if self._requests.may_elect and self._require_master is not False and not _leads_to_write(revise, stored):
             stored = await self._requests.ask_leader_through(ask, self._read(), self._owner)
         return stored, revise(stored)
 
-    async def _read_at_least(self, ask: Ask, expected: int) -> D:
-        """Read the document. Raises `WrongExpectedVersion` if the leader does not have the expected version either."""
+    async def _read_at_least(self, ask: Ask, stored: D, expected: int) -> D:
+        """Read again if `stored` is older than expected. Raises `WrongExpectedVersion` if the leader's is too."""
         lowest = 0 if expected == STREAM_EXISTS else expected
-        stored = await ask(self._read())
         if stored.version < lowest:
             # The node may lag, or may have stopped leading. Only a write shows that, and this one has no events.
             await ask(Append(self._holder, [], expected, require_master=self._require_master))
             delays = backoff(_FIRST_DELAY, _LONGEST_DELAY)
             while (stored := await ask(self._read())).version < lowest:
                 await self._pause(next(delays))
-        return stored
+        return stored  # noqa: ASYNC910 - the caller has waited for `stored`
 
     async def _pause(self, seconds: float) -> None:
         with self._requests.until_ended():

@@ -169,6 +169,14 @@ class ChangeOrder:
         if queue.held:
             self._advance(queue)
 
+    def next_in_line(self, stream: str) -> Change | None:
+        """Return the change that waits only for the one that is under way, if there is one."""
+        queue = self._queues[stream]
+        if len(queue.under_way) != 1 or queue.is_shuffled or not queue.held:
+            return None
+        request = next(iter(queue.held))
+        return request if request.state is WAITING and request.serial else None
+
     def is_changing(self, streams: frozenset[str]) -> bool:
         """True if one of these streams has a change without an outcome. Batches do not count."""
         return any(
