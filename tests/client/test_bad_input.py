@@ -200,9 +200,9 @@ async def test_start_and_after_exclude_each_other_even_if_they_mean_the_same(con
 async def test_an_append_above_the_frame_limit_is_not_sent(conn):
     events = [NewEvent("large", bytes(14_000_000)) for _ in range(5)]
     before = conn.statistics().bytes_sent
-    with pytest.raises(FrameTooLarge, match=f"limit of a frame is {MAX_FRAME_SIZE:,}") as caught:
+    with pytest.raises(FrameTooLarge, match=f"the limit is {MAX_FRAME_SIZE:,}") as caught:
         await conn.append("s", events)
-    assert caught.value.size == 70_000_000
+    assert caught.value.size == 5 * (14_000_000 + len("large") + 16)
     assert caught.value.limit == MAX_FRAME_SIZE
     await conn.ping()
     assert conn.statistics().bytes_sent - before < 100

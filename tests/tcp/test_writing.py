@@ -8,7 +8,6 @@ from tests.conformance.recorded import VERSIONS, load
 from tests.tcp.coding import answer_to, decide, payload_of, read_answer
 from trio_extreme.errors import (
     AccessDenied,
-    FrameTooLarge,
     InvalidTransaction,
     OperationTimedOut,
     OutcomeUnknown,
@@ -110,15 +109,6 @@ def test_requests_that_may_be_sent_twice(operation, resend, lookup_stream):
     assert operation.lookup_stream == lookup_stream
     if lookup_stream:
         assert operation.found(5, 6) == WriteResult(5, 6, None)
-
-
-def test_more_than_a_frame_is_refused_before_it_is_encoded():
-    big = NewEvent("t", bytes(16_000_000), b"m")
-    append(events=[big] * 4)
-    for make in (append, write):
-        with pytest.raises(FrameTooLarge, match="80,000,005 bytes in one append") as caught:
-            make(events=[big] * 5)
-        assert (caught.value.size, caught.value.limit) == (80_000_005, 67_108_864)
 
 
 def test_success():

@@ -19,7 +19,7 @@ from trio_extreme.errors import (
     WrongExpectedVersion,
     refuse,
 )
-from trio_extreme.model.appends import NewAppend
+from trio_extreme.model.appends import NewAppend, read_appends, read_events
 from trio_extreme.model.events import NewEvent
 from trio_extreme.model.values import ANY, STREAM_EXISTS, Credentials, WriteResult, check_expected
 from trio_extreme.operations.atomic import AppendAtomically, AtomicRefusal, OneIsDeleted, Part, PartlyRepeated
@@ -101,9 +101,9 @@ class AtomicAppend:
         raise OutcomeUnknown(f"{msg}; do not retry the append", self._operation.event_ids) from problem
 
 
-def plan_atomic_append(appends: Iterable[NewAppend], checks: Mapping[str, int] | None) -> AppendAtomically:
-    """Check the arguments, and return the operation. Raises `InvalidArgument`."""
-    parts = [_check_part(*append) for append in validation.check_appends(appends)]
+def plan_atomic_append(appends: Iterable[NewAppend], checks: Mapping[str, int] | None, limit: int) -> AppendAtomically:
+    """Check the arguments, and return the operation. Raises `InvalidArgument`, and `FrameTooLarge` past the limit."""
+    parts = [_check_part(*append, limit) for append in read_appends(appends, limit)]
     if not parts:
         raise InvalidArgument("appends must not be empty: servers check streams only together with an append")
     if checks is not None and not isinstance(checks, Mapping):
@@ -118,9 +118,9 @@ def plan_atomic_append(appends: Iterable[NewAppend], checks: Mapping[str, int] |
     return AppendAtomically(parts, {stream: expected for stream, expected in checked.items() if expected != ANY})
 
 
-def _check_part(stream: str, events: NewEvent | Iterable[NewEvent], expected: int) -> Part:
+def _check_part(stream: str, events: NewEvent | Iterable[NewEvent], expected: int, limit: int) -> Part:
     stream = validation.check_stream(stream)
-    batch = validation.check_events(events)
+    batch = read_events(events, limit)
     if not batch:
         raise InvalidArgument(f"events: stream {stream!r} has none; to check it without writing, put it into `checks`")
     return Part(stream, check_expected(expected), batch, [to_properties(stream, one) for one in batch])

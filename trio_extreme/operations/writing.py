@@ -5,9 +5,8 @@ from random import Random
 from typing import NamedTuple
 from uuid import UUID
 
-from trio_extreme.errors import FrameTooLarge, OutcomeUnknown, ServerError, StreamDeleted, WrongExpectedVersion, named
+from trio_extreme.errors import OutcomeUnknown, ServerError, StreamDeleted, WrongExpectedVersion, named
 from trio_extreme.model.events import NewEvent
-from trio_extreme.model.settings import MAX_FRAME
 from trio_extreme.model.values import ANY, MAX_NARROW_NUMBER, NO_STREAM, STREAM_EXISTS, DeleteResult, WriteResult
 from trio_extreme.operations.base import Operation, RetryLater
 from trio_extreme.operations.resending import Resend, rule_for_append
@@ -36,10 +35,7 @@ class Append(Operation[WriteResult]):
         self.is_unconditional = expected < NO_STREAM
         self.require_master = require_master
         self.resend = rule_for_append(expected, is_empty=not events)
-        # `NewEvent` has checked that a single one fits.
-        if len(events) > 1:
-            _check_size(events)
-        elif not events and expected in (ANY, NO_STREAM):
+        if not events and expected in (ANY, NO_STREAM):
             self.expected, self.replaced, self.has_steps = STREAM_EXISTS, expected, True
 
     @property
@@ -137,7 +133,6 @@ class WriteTransaction(Operation[None]):
         self.events = events
         self.require_master = require_master
         self.resend = Resend.NEVER if events else Resend.AGAIN
-        _check_size(events)
 
     @property
     def event_ids(self) -> Sequence[UUID]:
@@ -191,11 +186,3 @@ def write_timed_out(stream: str) -> RetryLater:
     """
     msg = f"the servers did not agree in time on a write to {named(stream)}; it may or may not have happened"
     return RetryLater(OutcomeUnknown(msg), executed=True)
-
-
-def _check_size(events: Sequence[NewEvent]) -> None:
-    """Refuse events that cannot fit into one frame before they are encoded."""
-    size = sum([len(event.data) + len(event.metadata) for event in events])
-    if size > MAX_FRAME:
-        msg = f"events: {size:,} bytes in one append; the limit of a frame is {MAX_FRAME:,}: append fewer"
-        raise FrameTooLarge(msg, size, MAX_FRAME)

@@ -6,7 +6,7 @@ from typing import Any, Self, TypeVar
 from opentelemetry.trace import SpanKind
 
 from trio_extreme.client.transaction import Transaction
-from trio_extreme.client.validation import check_events
+from trio_extreme.model.appends import read_events
 from trio_extreme.model.events import Event, NewEvent
 from trio_extreme.model.values import ALL
 from trio_extreme.reading.filtered import FilteredLogReader
@@ -58,7 +58,7 @@ class TracedTransaction(Transaction):
 
     async def write(self, events: NewEvent | Iterable[NewEvent]) -> None:
         """Add one event or several, with the span's context in their metadata."""
-        batch = check_events(events)
+        batch = read_events(events, self._max_frame_size)
         with self._spans.request("transactions.write", self._stream, self._credentials, SpanKind.PRODUCER) as span:
             await super().write([with_context(event, span.get_span_context()) for event in batch])
 
