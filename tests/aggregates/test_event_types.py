@@ -105,11 +105,11 @@ class Untyped:
         (Untyped({"fees": [Decimal(1)]}), r"Untyped.more\[…\]\[…\] comes back"),
     ],
 )
-def test_what_a_class_cannot_read_back_is_refused_here_only(body, complaint):
-    NewEvent.of(body)
-    with pytest.raises(InvalidArgument, match=complaint) as caught:
-        EventTypes(type(body)).encode(body)
-    assert "hunter2" not in str(caught.value)
+def test_what_a_class_cannot_read_back_is_refused_however_it_is_written(body, complaint):
+    for write in NewEvent.of, EventTypes(type(body)).encode:
+        with pytest.raises(InvalidArgument, match=complaint) as caught:
+            write(body)
+        assert "hunter2" not in str(caught.value)
 
 
 def test_a_time_in_the_hour_that_repeats_is_written_by_a_class_without_equality(types):

@@ -63,6 +63,6 @@ def test_a_number_with_too_many_digits():
     types = EventTypes(SoldAsNumber)
     assert types.encode(SoldAsNumber(Decimal("9999999999999.99"))).data == b'{"price":9999999999999.99}'
     too_precise = SoldAsNumber(Decimal("0.12345678901234567891"))
-    with pytest.raises(InvalidArgument, match="price"):
-        types.encode(too_precise)
-    assert NewEvent.of(too_precise).data == b'{"price":0.12345678901234568}'
+    for write in types.encode, NewEvent.of:
+        with pytest.raises(InvalidArgument, match="price"):
+            write(too_precise)

@@ -6,7 +6,7 @@ import json
 import pickle
 from collections import defaultdict, deque
 from collections.abc import Sequence
-from dataclasses import dataclass, field, make_dataclass
+from dataclasses import dataclass, make_dataclass
 from decimal import Decimal
 from typing import Annotated, Any, Literal, NamedTuple
 
@@ -266,9 +266,11 @@ def array_read_by(validator):
     return Annotated[Array, PlainValidator(validator), PlainSerializer(lambda array: array.items)]
 
 
-def test_a_flag_without_a_declared_type_is_written():
-    body = make_dataclass("Body", [("changes", dict[str, Any])])({"rights": Right.READ | Right.WRITE})
-    assert NewEvent.of(body).data == b'{"changes":{"rights":3}}'
+def test_a_flag_is_written_only_with_a_declared_type():
+    rights = {"rights": Right.READ | Right.WRITE}
+    assert encode(dict[str, Right], rights).data == b'{"value":{"rights":3}}'
+    with pytest.raises(InvalidArgument, match=r"Body\.value\[…\] comes back as another value"):
+        encode(dict[str, Any], rights)
 
 
 def test_a_value_that_cannot_be_compared_is_judged_by_its_json():
@@ -285,7 +287,7 @@ class StoredUser(User):
     password_hash: str = Field(exclude=True)
 
 
-def test_what_a_class_leaves_out_on_purpose_is_left_out():
+def test_what_a_class_leaves_out_on_purpose_is_stored_by_the_upgrade_step():
     class CardAdded(BaseModel):
         number: SecretStr
         pin: Annotated[SecretStr, PlainSerializer(str)]
@@ -296,22 +298,51 @@ def test_what_a_class_leaves_out_on_purpose_is_left_out():
             return "*" * 12 + number.get_secret_value()[-4:]
 
     body = CardAdded(number="0000000000001234", pin="1234", user=StoredUser(name="ana", password_hash="hash"))
-    assert NewEvent.of(body).data == b'{"number":"************1234","pin":"**********","user":{"name":"ana"}}'
+    with pytest.raises(InvalidArgument, match=r"CardAdded\.number comes back as another value.*NewEvent\.json"):
+        NewEvent.of(body)
+    event = NewEvent.json("CardAdded", body.model_dump(mode="json"))
+    assert event.type == "CardAdded"
+    assert event.data == b'{"number":"************1234","pin":"**********","user":{"name":"ana"}}'
 
 
-def test_writing_runs_nothing_of_a_class_but_its_serializers():
+@pytest.mark.parametrize("write", [NewEvent.of, lambda body: EventTypes(type(body)).encode(body)], ids=["of", "encode"])
+def test_writing_runs_each_validator_once_and_refuses_a_class_that_changes_its_values(write):
     numbers = itertools.count(1)
+    seen = []
+
+    @dataclass
+    class Named:
+        customer: Annotated[str, AfterValidator(lambda name: seen.append(name) or name)]
 
     @dataclass
     class Issued:
-        customer: Annotated[str, *[mode(pytest.fail) for mode in (BeforeValidator, AfterValidator)]]
-        notes: list[Annotated[str, AfterValidator(pytest.fail)] | None] = field(default_factory=lambda: ["a", None])
         number: int = 0
 
         def __post_init__(self):
             self.number = next(numbers)
 
-    assert [json.loads(NewEvent.of(Issued("ana")).data)["number"] for _ in range(3)] == [1, 2, 3]
+    assert json.loads(write(Named("ana")).data) == {"customer": "ana"}
+    assert seen == ["ana"]
+    with pytest.raises(InvalidArgument, match=r"Issued\.number comes back as another value"):
+        write(Issued())
+
+
+@dataclass
+class Anything:
+    def __eq__(self, other):
+        return True
+
+    __hash__ = None
+
+
+@dataclass(eq=False)
+class Nothing(Anything):
+    pass
+
+
+def test_a_member_of_a_union_is_not_judged_by_its_own_equality():
+    with pytest.raises(InvalidArgument, match="another member of the union"):
+        encode(Annotated[Anything | Nothing, Field(union_mode="left_to_right")], Nothing())
 
 
 class Small(enum.IntEnum):

@@ -26,7 +26,6 @@ from pydantic import (
 )
 
 from trio_extreme import EventTypes, InvalidArgument, NewEvent, UnreadableEvent
-from trio_extreme.model.typed.bodies import converter
 from trio_extreme.testing import recorded
 
 pytestmark = pytest.mark.slow
@@ -230,18 +229,16 @@ def check_writing(maker, body, happened):
         # pydantic itself cannot write some unions.
         return
     try:
-        NewEvent.of(body)
+        new = NewEvent.of(body)
     except InvalidArgument as error:
-        if "another member of the union" not in str(error) and "inside a set" not in str(error):
+        # The values have their declared types, so only reading them back can fail.
+        if "could not be read back" not in str(error) and "inside a set" not in str(error):
             raise
+        with pytest.raises(InvalidArgument):
+            types.encode(body)
         happened["refused"] += 1
         return
-    assert maker.seen == [] or converter("cls", type(body)).has_untagged_union
-    try:
-        new = types.encode(body)
-    except InvalidArgument:
-        happened["refused"] += 1
-        return
+    assert types.encode(body).data == new.data
     read = types.decode(recorded(new.type, new.data))
     assert_same_meaning(content(body, Decimal), content(read, Decimal))
     assert not is_dataclass(body) or getattr(read, "computed", 0) == getattr(body, "computed", 0)

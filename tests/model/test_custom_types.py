@@ -73,7 +73,7 @@ SERIALIZERS = [core_schema.plain_serializer_function_ser_schema(str), core_schem
 
 @pytest.mark.parametrize("serializer", SERIALIZERS, ids=["function", "to-string"])
 @pytest.mark.parametrize("is_outside", [True, False])
-def test_an_object_whose_json_is_a_string_is_stored_as_its_serializer_writes_it(serializer, is_outside):
+def test_an_object_that_would_be_read_back_as_a_string_is_refused(serializer, is_outside):
     if is_outside:
         schema = core_schema.json_or_python_schema(TEXT, INSTANCE, serialization=serializer)
     else:
@@ -81,7 +81,9 @@ def test_an_object_whose_json_is_a_string_is_stored_as_its_serializer_writes_it(
             TEXT, core_schema.is_instance_schema(ObjectId, serialization=serializer)
         )
     body = create_model("Imported", document=(with_schema(schema), ...))(document=ObjectId("0123"))
-    assert NewEvent.of(body).data == b'{"document":"0123"}'
+    assert recorded("Imported", body).data == b'{"document":"0123"}'
+    with pytest.raises(InvalidArgument, match=r"Imported\.document comes back as another value"):
+        NewEvent.of(body)
 
 
 def test_a_chain_whose_last_step_has_the_serializer_is_written_and_read_back():

@@ -20,7 +20,7 @@ def describe(event: Event, most: int | None = _SHOWN_DATA) -> dict[str, Any]:
     link = event.link
     return {
         **_describe_record(event, most),
-        "at": str(event.position or event.checkpoint),
+        "at": str(event.checkpoint),
         "resolved": event.resolved,
         "link": link and _describe_record(link, most),
         "correlation": find_id(event, "correlationId"),

@@ -92,8 +92,12 @@ def read_stream_page(read: ReadStream, payload: bytes) -> StreamPage:
         progress = following > read.start
     if not progress and not done.is_end_of_stream:
         raise _no_progress(following)
-    events = Events(Event, done.events)
-    return StreamPage(events, following, done.is_end_of_stream, len(payload), done.last_event_number)
+    last = done.last_event_number
+    if messages := done.events:
+        # Servers look up the last number before the events, so an append in between leaves it too low.
+        newest = messages[0 if read.backwards else -1]
+        last = max(last, (newest.link if newest.HasField("link") else newest.event).event_number)
+    return StreamPage(Events(Event, messages), following, done.is_end_of_stream, len(payload), last)
 
 
 def _refusal(

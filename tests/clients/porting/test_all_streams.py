@@ -97,12 +97,9 @@ def test_the_position_of_an_event_from_a_stream(official, conn):
     official.create_subscription_to_stream("group", "order-1")
     positions = {label(event): event.position for event in row.remedy(conn=conn)}
     (theirs,) = official.get_stream("order-1", limit=1)
-    ours = [
-        *conn.read_stream("order-1", count=1),
-        *take(conn.subscribe("order-1"), 1),
-        *take(conn.subscribe_persistent("order-1", "group"), 1),
-    ]
-    for event in ours:
+    for event in *conn.read_stream("order-1", count=1), *take(conn.subscribe("order-1"), 1):
+        assert event.position == position_of(theirs.commit_position)
+    for event in take(conn.subscribe_persistent("order-1", "group"), 1):
         row.check(theirs=position_of(theirs.commit_position), ours=event.position, remedied=positions[label(event)])
 
 

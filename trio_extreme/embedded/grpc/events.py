@@ -25,6 +25,7 @@ BINARY = "application/octet-stream"
 TICKS_PER_MICROSECOND = 10
 MAX_UINT64 = 2**64 - 1
 
+_NO_POSITION = encode_field(4, b"")
 _RecordedEvent = streams.ReadResp.ReadEvent.RecordedEvent
 # In stored ids, the first three parts are little-endian. gRPC has text, or two big-endian numbers.
 _STORED_ID = Struct("<IHH8s")
@@ -69,16 +70,21 @@ class EventEncoder:
     store: Store
     resolves: bool
     structured: bool
+    #: True if the events are looked up in a stream's index, which does not know where a transaction was committed.
+    reads_stream: bool = False
 
     def encode(self, record: Record) -> bytes:
         """Return the answer, with the event that a link leads to if links are resolved, whoever may read it."""
-        stored = self._encode_event(record.event, record.position, record.commit)
+        position, commit = record.position, record.commit
+        if self.reads_stream and position != commit:
+            position = commit = MAX_UINT64
+        stored = self._encode_event(record.event, position, commit)
         if not self.resolves or record.type != LINK_TYPE or not (found := resolve(self.store, record)).is_followed:
-            return _answer(encode_field(1, stored), record.commit)
+            return _answer(encode_field(1, stored), commit)
         target, events = found.target, encode_field(2, stored)
         if target is not None:
             events = encode_field(1, self._encode_event(target.event, target.position, target.commit)) + events
-        return _answer(events, record.commit)
+        return _answer(events, commit)
 
     def encode_pushed(self, pushed: Any, retries: int) -> bytes:
         """Return the answer for an event that the node's groups push, which has no position of its own."""
@@ -121,4 +127,5 @@ def _encode_shared(stream: str, type: str, content_type: int, created: int) -> b
 
 
 def _answer(events: bytes, commit: int, retries: bytes = b"") -> bytes:
-    return encode_field(1, events + b"\x18" + encode_varint(commit) + retries)
+    position = _NO_POSITION if commit == MAX_UINT64 else b"\x18" + encode_varint(commit)
+    return encode_field(1, events + position + retries)

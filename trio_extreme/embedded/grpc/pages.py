@@ -7,7 +7,7 @@ from typing import Any
 from trio_extreme.embedded.grpc.errors import stream_deleted
 from trio_extreme.embedded.requests.filters import Search
 from trio_extreme.embedded.storage.log import LogReadError, position_after
-from trio_extreme.embedded.storage.reading import StreamPage, StreamResult, check_max_age, read_backward, read_forward
+from trio_extreme.embedded.storage.reading import StreamPage, StreamResult, check_max_age, read_for_client, read_forward
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition, Record
 from trio_extreme.embedded.storage.store import Store
 from trio_extreme.grpc.calls import CallFailed, Status
@@ -41,7 +41,7 @@ def stream_steps(store: Store, stream: str, number: int, count: int, *, backward
     size = min(count, STEP)
     is_end = False
     while count and not is_end:
-        page = (read_backward if backward else read_forward)(store, stream, number, size)
+        page = read_for_client(store, stream, number, size, backward=backward)
         if page.result is StreamResult.StreamDeleted:
             raise stream_deleted(stream)
         if page.result is StreamResult.NoStream:

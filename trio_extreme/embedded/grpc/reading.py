@@ -89,7 +89,7 @@ class _Reader:
             except Refusal as error:
                 raise handler_failed() from error
         structured = options.uuid_option.HasField("structured")
-        self._encode = EventEncoder(core.store, options.resolve_links, structured).encode
+        self._encoder = EventEncoder(core.store, options.resolve_links, structured, reads_stream=not self._is_log)
 
     def _check_right(self) -> None:
         if not is_allowed(self._store, self._call.identity, Right.READ, self._stream):
@@ -162,6 +162,7 @@ class _Reader:
                 lacks_position = lacks_position and not page
                 if page and version.rechecks_subscriptions:
                     self._check_right()
+                self._encoder.reads_stream = not (is_live or self._is_log)
                 waited = await (self._send_live(page) if is_live and not self._is_log else self._send_page(page))
                 if waited > _SLOW_CONSUMER:
                     if is_live and not version.has_new_subscriptions:
@@ -254,7 +255,7 @@ class _Reader:
 
         Raises `CallFailed` at an event that cannot be sent, after those before it.
         """
-        encode, bodies, failure = self._encode, [], None
+        encode, bodies, failure = self._encoder.encode, [], None
         try:
             for item in page:
                 bodies.append(self._encode_checkpoint(item) if isinstance(item, LogPosition) else encode(item))  # noqa: PERF401 - a failure keeps the earlier ones

@@ -19,9 +19,8 @@ from trio_extreme.embedded.storage.reading import (
     StreamResult,
     check_max_age,
     link_target,
-    read_backward,
     read_event,
-    read_forward,
+    read_for_client,
     resolve,
 )
 from trio_extreme.embedded.storage.records import (
@@ -100,7 +99,7 @@ class Reads:
         try:
             self._check(request, stream, error)
             check_max_age(self._store, stream)
-            page = (read_forward if forward else read_backward)(self._store, stream, start, count)
+            page = read_for_client(self._store, stream, start, count, backward=not forward)
             has_links = message.resolve_link_tos and LINK_TYPE in {record.type for record in page.records}
             if form.zeros and not has_links:
                 events = encode_stored(page.records)

@@ -93,6 +93,17 @@ def read_backward(store: Store, stream: str, start: int, count: int) -> StreamPa
     return StreamPage(StreamResult.Success, found, -1 if is_end else min(begin - 1, last), last, is_end)
 
 
+def read_for_client(store: Store, stream: str, start: int, count: int, *, backward: bool) -> StreamPage:
+    """Return a page as a client gets it: an append may have come between the last number and the events."""
+    page = (read_backward if backward else read_forward)(store, stream, start, count)
+    # A read from the end starts at the number that it has looked up, so it finds no later event.
+    if store.earlier_last_number is None or start < 0 or not page.records:
+        return page
+    if page.records[0 if backward else -1].number < page.last:
+        return page
+    return page._replace(last=store.earlier_last_number(stream, page.last))
+
+
 def resolve(store: Store, record: Record) -> Resolved:
     """Follow a link. If its target is gone or its data is not `number@stream`, there is only the link."""
     target = link_target(record)

@@ -129,6 +129,8 @@ class Store:
         self.recreating: dict[str, range] = {}
         #: Called with a stream and its first new number when an append recreates it.
         self.on_recreated: Callable[[str, int], None] | None = None
+        #: Gets a stream and its last number, and returns the number that a read saw before it collected its events.
+        self.earlier_last_number: Callable[[str, int], int] | None = None
         #: After a start: the time, by Trio's clock, at which the rules for access are loaded.
         self.has_rules_at: float | None = None
         self.restart(crashed=False)

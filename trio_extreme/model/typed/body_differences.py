@@ -6,14 +6,40 @@ of different enums or named tuples can be equal. No text here shows a value.
 
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set as AbstractSet
 from dataclasses import fields, is_dataclass
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
 from enum import Enum
 from typing import Any
+from uuid import UUID
 
-from trio_extreme.model.typed.body_checks import is_body, values_of
+from trio_extreme.model.typed.body_checks import is_body, values_getter, values_of
 from trio_extreme.model.typed.shapes import UNTYPED, Entries, Items, Record, Shape, Untyped, members
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_SCALARS = frozenset({str, int, float, bool, type(None), bytes, Decimal, UUID, date, datetime, timedelta})
+"""Classes whose equal values mean the same."""
+
+
+def is_identical(written: Any, read: Any) -> bool:
+    """Return whether two values have the same classes and equal contents throughout, whatever their fields declare.
+
+    Most bodies do, and this is many times faster than `Comparison`, which decides about the others.
+    """
+    kind = type(written)
+    if kind is not type(read):
+        return False
+    if kind is list or kind is tuple:
+        ours, theirs = written, read
+    elif kind is dict:
+        ours, theirs = [*written, *written.values()], [*read, *read.values()]
+    elif (get_values := values_getter(kind)) is not None:
+        ours, theirs = get_values(written), get_values(read)
+    else:
+        return written is read or (kind in _SCALARS and bool(written == read))
+    kinds = [*map(type, ours)]
+    if kinds != [*map(type, theirs)]:
+        return False
+    return bool(ours == theirs) if _SCALARS.issuperset(kinds) else all(map(is_identical, ours, theirs, strict=True))
 
 
 class Comparison:
@@ -29,7 +55,7 @@ class Comparison:
 
     def find_difference(self, written: Any, read: Any, shapes: Sequence[Shape] = ()) -> str | None:
         """Return the path from these values to the first that differ, or None. `shapes` is what is declared of them."""
-        if _has_other_meaning(written, read) and is_member_of_union(written, shapes):
+        if _has_other_meaning(written, read) and _is_member_of_union(written, shapes):
             return ""
         if is_body(written) and type(read) is type(written):
             return self._compare_fields(written, read, shapes)
@@ -76,13 +102,15 @@ def _unread_fields(body: Any) -> set[str]:
 
 
 def _has_other_meaning(written: object, read: object) -> bool:
-    """Return whether a value has become a member of an unrelated enum, or an unrelated named tuple."""
+    """Return whether a value has become another body, a member of an unrelated enum, or an unrelated named tuple."""
+    if is_body(written) or is_body(read):
+        return type(read) is not type(written)
     if isinstance(read, type(written)):
         return False
     return isinstance(read, Enum) or (isinstance(read, tuple) and hasattr(read, "_fields"))
 
 
-def is_member_of_union(value: object, shapes: Sequence[Shape]) -> bool:
+def _is_member_of_union(value: object, shapes: Sequence[Shape]) -> bool:
     """Return whether a union names the class of this value. Elsewhere, a 1 may come back as a `float`."""
     classes = {each.cls for each in members(shapes) if not (each.accepts and each.accepts(None))}
     return len(classes) > 1 and type(value) in classes
