@@ -56,13 +56,13 @@ class NameUse:
             with _lock:
                 del _running[self]
 
-    def list_used(self) -> set[str]:
-        """Return the names that the program uses in this listener's store."""
+    def find_unused(self, names: set[str]) -> set[str]:
+        """Return those names in this listener's store that the program does not use."""
         name, own = self._use
         with _lock:
             uses = [*_running.values(), *_awaited.get(self._engine, {}).values()]
-            names = {name, *_by_store.get(id(own), ())}
-        return names | {other for other, store in uses if _may_share_table(store, own)}
+            names = names - {name, *_by_store.get(id(own), ())}
+        return names - {other for other, store in uses if other in names and _may_share_table(store, own)}
 
 
 def _may_share_table(one: object, other: object) -> bool:
