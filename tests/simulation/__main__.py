@@ -85,6 +85,7 @@ def _parser() -> argparse.ArgumentParser:
         ("decide", "days of commands for accounts, through cuts and elections, over both protocols"),
         ("deploy", "days of a service with dead letters, through bad deploys and graceful stops"),
         ("elect", "short days of elections, over both protocols"),
+        ("gaps", "days of a read model whose handlers and filters change in place"),
         ("listen", "days of listeners"),
         ("restore", "days of listeners whose server is restored from an older backup"),
         ("proxy", "days behind a proxy, whose server restarts, freezes, is upgraded or is restored"),

@@ -8,6 +8,7 @@ from tests.simulation.commands import simulate_commands
 from tests.simulation.day import Day
 from tests.simulation.deploys import simulate_deploys
 from tests.simulation.elections import simulate_elections
+from tests.simulation.gaps import simulate_gaps
 from tests.simulation.listening import simulate_listeners
 from tests.simulation.proxied import simulate_proxy
 from tests.simulation.recreations import simulate_recreations
@@ -20,6 +21,7 @@ OTHER_DAYS = {
     "decide": simulate_commands,
     "deploy": simulate_deploys,
     "elect": simulate_elections,
+    "gaps": simulate_gaps,
     "listen": simulate_listeners,
     "restore": simulate_restores,
     "proxy": simulate_proxy,

@@ -461,7 +461,7 @@ def parts():
     run.progress.checkpoint = 0
     parts = SimpleNamespace(run=run, monitor=Mock(poll_at=inf, is_full=True), source=Mock())
     options = {"handle": None, "takes_lists": False, "drains_busy_keys": True, "errors": None}
-    parts.queues = queues.KeyQueues(run, parts.monitor, parts.source, Mock(), lacks_function=Mock(), **options)
+    parts.queues = queues.KeyQueues(run, parts.monitor, parts.source, Mock(), **options)
     return parts
 
 

@@ -81,16 +81,15 @@ async def test_park_needs_a_stream(conn, seen):
 # --- filters
 
 
-@pytest.mark.parametrize("kind", ["plain", "transactional"])
+@pytest.mark.parametrize("kind", ["plain", "from the end"])
 @always_both_protocols
 async def test_a_checkpoint_of_another_filter_is_logged(conn, store, path, caplog, kind):
-    if kind == "transactional":
-        store = SqliteModel(path).store()
+    options = {"checkpoints": store} if kind == "plain" else {"checkpoints": SqliteModel(path).store(), "start": END}
     orders, both = Filter.by_stream("order-"), Filter.by_stream("order-", "invoice-")
     # A checkpoint without a filter, or of format 1, has left nothing out that we know of.
     for filter_, warns in ((None, False), (orders, False), (orders, False), (both, True), (both, False), (None, True)):
         caplog.clear()
-        listener = listen(conn, Seen(), ALL, checkpoints=store, filter=filter_)
+        listener = listen(conn, Seen(), ALL, filter=filter_, **options)
         async with running(listener):
             await listener.reached(await conn.append("order-1", new_events(1)))
         assert (f"was stored with another filter than {filter_}" in caplog.text) is warns

@@ -11,6 +11,7 @@ from trio_extreme.listeners.delivery import MAX_CONCURRENCY, check_event_count
 from trio_extreme.listeners.diagnostics.renames import RenameCheck
 from trio_extreme.listeners.dispatch.concurrency import MAX_EVENTS, QUEUED_PER_WORKER
 from trio_extreme.listeners.failures.retry_skip_park import Append
+from trio_extreme.listeners.gaps.check import GapCheck
 from trio_extreme.listeners.on_error import OnError
 from trio_extreme.listeners.sources.source import Source
 from trio_extreme.model.values import check_integer
@@ -29,6 +30,7 @@ class ListenerOptions:
     batch: int | None
     drain_busy_keys: bool
     monitor: DeadLetterMonitor
+    gaps: GapCheck
     renames: RenameCheck
 
     def __post_init__(self) -> None:

@@ -10,8 +10,8 @@ from typing import Any
 
 from trio_extreme.checkpoints.django import DjangoCheckpoints
 from trio_extreme.checkpoints.sql.first_pass import Probe
-from trio_extreme.listeners.dead_letters.dropped import lacks_function
 from trio_extreme.listeners.dispatch.options import ListenerOptions
+from trio_extreme.listeners.gaps.functions import Functions
 from trio_extreme.listeners.handlers import Handlers, has_own_call, ignore, without_own_wrappers
 from trio_extreme.listeners.run_state import CheckpointedRun
 from trio_extreme.listeners.transactions import TransactionalProgress
@@ -26,10 +26,11 @@ async def deliver_probes(
 ) -> Sequence[Event]:
     """Deliver events while the probe is pending, and return the others. Raises `CheckpointError` if it fails."""
     handle = options.handle
+    functions = Functions(handle)
     first_pass = options.renames.first_pass
     assert first_pass is not None
     while events and first_pass.probe is Probe.PENDING and events[0].checkpoint <= first_pass.limit:
-        count = next((index for index, event in enumerate(events) if not lacks_function(handle, event)), len(events))
+        count = next((index for index, event in enumerate(events) if functions.most(event)), len(events))
         # Django's models reach the transaction without `db`.
         if not count and not isinstance(options.renames.store, DjangoCheckpoints) and _ignores_db(handle):
             raise first_pass.refuse([])

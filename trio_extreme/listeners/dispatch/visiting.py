@@ -96,7 +96,13 @@ class VisitingDelivery(Delivery):
             self._visit.count()
 
     def _take(self, events: Sequence[Event]) -> Sequence[Event]:
-        """Return the events before the first that needs an upcaster or an overridden `decode`, and so Trio's thread."""
+        """Return the events before the first that needs Trio's thread.
+
+        That is one with an upcaster or an overridden `decode`, or one whose type the checkpoint may have to record.
+        """
         if (handlers := self._handlers) is None:
             return list(events)
-        return list(takewhile(lambda event: not handlers._has_own_decoding(event), events))
+        taken = takewhile(lambda event: not handlers._has_own_decoding(event), events)
+        if (recorded := self._progress.recorded_types) is not None:
+            taken = takewhile(lambda event: event.type in recorded, taken)
+        return list(taken)

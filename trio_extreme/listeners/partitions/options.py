@@ -8,15 +8,18 @@ from typing import Any, cast
 
 from trio_extreme.checkpoints.sql.driver_store import DriverStore, lock_timeout_of
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
-from trio_extreme.checkpoints.texts import filter_mark, to_text
+from trio_extreme.checkpoints.texts import coverage_of, to_text
+from trio_extreme.checkpoints.witnesses import split_witness
 from trio_extreme.errors import InvalidArgument, refuse
 from trio_extreme.listeners.dispatch.options import ListenerOptions
 from trio_extreme.listeners.failures.parking import is_parked_by
+from trio_extreme.listeners.gaps.check import Division, Row
 from trio_extreme.listeners.layouts import (
     DEFAULT_KEY,
     FORMER_DEFAULT_KEY,
     KEY_VERSION,
     Layout,
+    Stored,
     entity_of,
     hash_of,
     partition_of,
@@ -54,7 +57,18 @@ class Options(ListenerOptions):
 
     def rows_at(self, checkpoint: int | Position) -> dict[int, str]:
         """Return the rows with which the listener starts after a checkpoint: a single partition."""
-        return {0: to_text(checkpoint, self.source.stream) + filter_mark(self.source.filter)}
+        return {0: to_text(checkpoint, self.source.stream) + self.gaps.empty.text}
+
+    def rows_in(self, stored: Stored) -> dict[int, Row]:
+        """Return what each partition has stored."""
+        stream = self.source.stream
+        return {
+            number: Row(checkpoint, split_witness(text, stream)[1], coverage_of(text, stream, self.where))
+            for number, (text, checkpoint) in enumerate(zip(stored.texts, stored.checkpoints, strict=True))
+        }
+
+    def division_of(self, layout: Layout) -> Division:
+        return Division(layout, self.router(layout) if self.suits(layout) else None)
 
     @property
     def timeout(self) -> float:

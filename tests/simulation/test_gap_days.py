@@ -1,0 +1,35 @@
+"""Days on which releases change their handlers and filters in place: each has all its events, or is stopped."""
+
+from collections import Counter
+
+import pytest
+
+from tests.simulation.gaps import simulate_gaps
+from trio_extreme.listeners.gaps import check, functions
+
+pytestmark = pytest.mark.slow
+
+FEW = range(8)
+OUTCOMES = ["runs at once", "gap of a filter", "gap of a type", "patched", "rebuilt"]
+
+
+@pytest.mark.parametrize("seeds", [FEW, pytest.param(range(200), marks=pytest.mark.long)], ids=len)
+def test_a_release_has_all_its_events_or_is_stopped(seeds):
+    days = [simulate_gaps(seed) for seed in seeds]
+    assert {day.seed: day.problems for day in days if day.problems} == {}
+    counts = sum((day.counts for day in days), Counter())
+    assert all(counts[outcome] >= len(days) / 4 for outcome in OUTCOMES), counts
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "bug", "problem"),
+    [
+        (functions.Functions, "find_gaps", lambda *_: [], "although it lacks"),
+        (check, "has_passed", lambda *_: True, "although it lacks"),
+        (check, "keep_needed", lambda *_: (), "lacks nothing"),
+    ],
+    ids=["types are not compared", "filters are not compared", "earlier filters are forgotten"],
+)
+def test_a_planted_bug_is_found(monkeypatch, owner, name, bug, problem):
+    monkeypatch.setattr(owner, name, bug)
+    assert any(problem in found for seed in range(30) for found in simulate_gaps(seed).problems)
