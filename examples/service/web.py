@@ -24,7 +24,7 @@ Account = Annotated[str, Path(pattern="^[a-z0-9]{1,40}$")]
 
 
 class Payment(BaseModel):
-    """A request to move money. One that is repeated with the same `id` counts once.
+    """A request to move money. One that is repeated with the same `id`, account and operation is applied once.
 
     A client that may retry must send an `id`, because a request without one is always a new payment.
     """
@@ -40,22 +40,24 @@ def make_app(conn: Connection, balances: Balances, running: RunningListeners) ->
     for error in (TemporaryError, trio.TooSlowError, Unavailable):
         app.add_exception_handler(error, try_again)
 
-    async def command(account: str, change: Deposited | Withdrawn, id: UUID) -> dict[str, UUID]:
+    async def command(account: str, change: Deposited | Withdrawn, key: UUID, operation: str) -> dict[str, UUID]:
+        # An id names one command, and a client may use the key of a withdrawal for the deposit that refunds it.
+        name = f"{key}/{operation}"
         try:
             with trio.fail_after(COMMAND_TIME):
-                written = await accounts.decide(PREFIX + account, lambda balance: book(change, balance), id=id)
+                written = await accounts.decide(PREFIX + account, lambda balance: book(change, balance), id=name)
         except Overdrawn as error:
             raise HTTPException(409, str(error)) from None
         await balances.listener.has_reached(written, within=READ_MODEL_TIME)
-        return {"id": id}
+        return {"id": key}
 
     @app.post("/accounts/{account}/deposits")
     async def deposit(account: Account, payment: Payment) -> dict[str, UUID]:
-        return await command(account, Deposited(payment.amount), payment.id)
+        return await command(account, Deposited(payment.amount), payment.id, "deposit")
 
     @app.post("/accounts/{account}/withdrawals")
     async def withdraw(account: Account, payment: Payment) -> dict[str, UUID]:
-        return await command(account, Withdrawn(payment.amount), payment.id)
+        return await command(account, Withdrawn(payment.amount), payment.id, "withdrawal")
 
     @app.get("/accounts/{account}")
     async def show(account: Account) -> dict[str, Decimal]:

@@ -33,19 +33,19 @@ async def metadata_in(conn, stream="a"):
 
 @pytest.mark.server
 async def test_a_cause_counts_once_however_it_is_delivered(conn, accounts):
-    assert not (await accounts.decide(unique("a"), deposit(1), cause=cause())).is_repeat
+    assert not (await accounts.decide(unique("a"), deposit(1), cause=cause(), purpose="fee")).is_repeat
     # A move can change the number, and each link has an id of its own.
     for again in (cause(), cause(number=9), cause(link=("$ce-order", 4))):
-        result = await accounts_on(conn).decide(unique("a"), never, cause=again)
+        result = await accounts_on(conn).decide(unique("a"), never, cause=again, purpose="fee")
         assert (result.is_repeat, result.events) == (True, (Deposited(1),))
-    await accounts.decide(unique("a"), deposit(2), cause=cause(id=UUID(int=2)))
-    await accounts.decide(unique("a"), deposit(3), cause=cause(stream="order-2"))
+    await accounts.decide(unique("a"), deposit(2), cause=cause(id=UUID(int=2)), purpose="fee")
+    await accounts.decide(unique("a"), deposit(3), cause=cause(stream="order-2"), purpose="fee")
     assert await changes_in(conn) == [1, 2, 3]
 
 
 @one_version
 async def test_the_key_of_a_cause_is_the_same_in_every_release(conn):
-    for purpose in (None, "fee"):
+    for purpose in ("", "fee"):
         await accounts_on(conn).decide("a", deposit(1), cause=cause(), purpose=purpose)
     assert [str(event.id)[:-12] async for event in conn.read_stream("a")] == [
         "89f872b9-cd68-8aed-8781-",
@@ -55,16 +55,11 @@ async def test_the_key_of_a_cause_is_the_same_in_every_release(conn):
 
 @one_version
 @pytest.mark.server
-async def test_each_purpose_counts_once_and_a_repeat_without_one_is_logged_once(conn, caplog):
+async def test_each_purpose_counts_once_and_a_repeat_is_not_logged(conn, caplog):
     accounts = accounts_on(conn)
-    for purpose in ("charge", "fee", "charge", None):
-        await accounts.decide(unique("a"), deposit(len(purpose or "")), cause=cause(), purpose=purpose)
+    for purpose in ("charge", "fee", "charge", "", ""):
+        await accounts.decide(unique("a"), deposit(len(purpose)), cause=cause(), purpose=purpose)
     assert (await changes_in(conn), warnings_in(caplog)) == ([6, 3, 0], [])
-    for _ in range(2):
-        await accounts.decide(unique("a"), never, cause=cause())
-    (warning,) = warnings_in(caplog)
-    assert f"stream '{unique('a')}' already has events that were caused by event 0 of stream 'order-1'" in warning
-    assert "purpose=" in warning
 
 
 @one_version
@@ -98,7 +93,9 @@ async def test_own_metadata_wins_then_the_functions_then_the_causes(conn):
     accounts = accounts_on(conn, metadata=shared.get)
     await accounts.decide(unique("a"), deposit(1))
     shared.set({"user": {"id": 1}, "via": "web", "$correlationId": None})
-    await accounts.decide(unique("a"), deposit(1), cause=cause({"$correlationId": "c"}), metadata={"via": "job"})
+    await accounts.decide(
+        unique("a"), deposit(1), cause=cause({"$correlationId": "c"}), purpose="fee", metadata={"via": "job"}
+    )
     shared.set({"user": {"id": 1}, "$correlationId": "f"})
     await accounts.decide(unique("a"), deposit(1), cause=cause({"$correlationId": "c"}), id="1")
     await accounts.decide(unique("a"), deposit(1), metadata={"$correlationId": "o"})
@@ -115,7 +112,7 @@ async def test_own_metadata_wins_then_the_functions_then_the_causes(conn):
 @pytest.mark.server
 async def test_frozendicts_are_merged_like_dicts(conn):
     accounts = accounts_on(conn, metadata=lambda: frozendict(user="ana"))
-    await accounts.decide(unique("a"), deposit(1), cause=cause(), metadata=frozendict(via="job"))
+    await accounts.decide(unique("a"), deposit(1), cause=cause(), purpose="fee", metadata=frozendict(via="job"))
     assert await metadata_in(conn) == [
         {"$correlationId": str(ID), "$causationId": str(ID), "user": "ana", "via": "job"}
     ]
@@ -140,8 +137,9 @@ async def test_metadata_takes_ids_and_times_and_is_otherwise_stored_as_given(con
         (None, {"cause": recorded("$>", b"0@order-1")}, "is a link"),
         (None, {"purpose": "fee"}, "needs cause="),
         (None, {"purpose": "fee", "cause": cause(), "id": "x"}, "and no id="),
-        (None, {"purpose": "", "cause": cause()}, "purpose must be a non-empty string"),
-        (None, {"cause": cause(), "metadata": [1]}, "metadata must be a dict or None, not list"),
+        (None, {"purpose": ""}, "needs cause="),
+        (None, {"purpose": 1, "cause": cause()}, "purpose must be a string"),
+        (None, {"cause": cause(), "purpose": "fee", "metadata": [1]}, "metadata must be a dict or None, not list"),
         (dict, {"metadata": "text"}, "metadata must be a dict or None, not str"),
         (list, {}, r"the result of metadata\(\) must be a dict"),
         (lambda: {"$correlationId": {}}, {}, "would stop the server's projection"),

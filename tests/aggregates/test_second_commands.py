@@ -1,13 +1,11 @@
-"""A second command with the same cause and purpose raises, and a command that is sent again does not."""
+"""A command says what it is for. The second use of a purpose or an id raises, and a retry or a redelivery does not."""
 
 import json
 import re
-import time
+from contextlib import suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
 from functools import partial
-from types import SimpleNamespace
-from uuid import uuid4
+from uuid import UUID
 
 import pytest
 import trio
@@ -16,11 +14,14 @@ from tests.aggregates.accounts import cause, warnings_in
 from tests.bridge.conftest import server, settings
 from tests.bridge.using import in_face, opened
 from tests.documents.pages import read_page
-from tests.support.apis import each_api
+from tests.documents.upgrade_steps import code_in_step
+from tests.support.apis import each_api, handle_until
 from trio_extreme import (
+    ALL,
     STOP,
     Aggregates,
     EventTypes,
+    Filter,
     Handlers,
     InvalidArgument,
     Listener,
@@ -33,15 +34,13 @@ from trio_extreme import (
 
 __all__ = ["server", "settings"]
 
-DROPPED = "has already caused another command"
+USED = "this call of a handler has already used"
 grpc_only = pytest.mark.parametrize("version", ["26.1"])
 
 
 @dataclass
 class Booked:
     amount: int
-    note: str = ""
-    at: datetime | None = None
 
 
 def ledger(conn, kind=Aggregates, **options):
@@ -56,6 +55,10 @@ def pay(*_):
     return [Booked(-10)], [Booked(10)]
 
 
+def reject(*_):
+    raise ValueError("no")
+
+
 async def deliver(conn, handle, **options):
     """Give a handler the only event of the stream "orders"."""
 
@@ -68,18 +71,69 @@ async def deliver(conn, handle, **options):
     await Listener(conn, "orders", once, checkpoints=MemoryCheckpoints(), **options).run()
 
 
+def in_step(symptom, start):
+    """Return the keyword argument that an upgrade step tells readers to pass, as a function of its variables."""
+    (code,) = [code for code in code_in_step(symptom) if code.startswith(start) and code != start]
+    return lambda **names: eval(f"dict({code})", names)  # noqa: S307 - our own changelog
+
+
+# --- a cause needs a purpose
+
+
+STORED_BY_0_15 = [
+    ("a", "89e5ea02-9c06-8290-b0dc-1b4fd7382ff1", 0),
+    ("a", "9b99f2f4-5af7-8f4f-a1ad-0148b56ff849", 1),
+    ("a", "40cceff5-6b75-8435-9441-19fbdd3be9c5", 2),
+    ("a", "91324d9d-b9e8-8f0f-8a37-6836c4edde47", 3),
+    ("firm", "f094dd3f-5947-8c0d-9e30-09263b3d6b1f", -10),
+    ("ana", "b26d174c-51aa-8202-9fb9-b04aea35850c", 10),
+]
+"""The stream, id and amount of the events that 0.15.0 has stored for the commands of the next test."""
+
+
+@grpc_only
+@each_api
+@in_face
+async def test_after_the_upgrade_step_the_commands_of_0_15_are_duplicates(face, settings):
+    unnamed, results = in_step("`cause=` without `purpose=`", "purpose=")(), []
+
+    async def react(event):
+        commands = [
+            {"cause": event, **unnamed},
+            {"cause": event, "purpose": "fee"},
+            {"id": "request-17"},
+            {"cause": event, "id": UUID(int=2)},
+        ]
+        results.extend([await face.do(accounts.decide("a", reject, **arguments)) for arguments in commands])
+        results.extend(await face.do(accounts.decide_with("firm", [(accounts, "ana")], reject, cause=event, **unnamed)))
+
+    async with opened(face, settings) as conn:
+        accounts = ledger(conn, face.module.Aggregates)
+        for stream, id_, amount in STORED_BY_0_15:
+            await face.do(conn.append(stream, NewEvent.json("Booked", {"amount": amount}, id=UUID(id_))))
+        written = await face.do(conn.append("orders", NewEvent("Placed", id=UUID(int=1))))
+        listener = face.module.Listener(conn, "orders", face.function(react), checkpoints=MemoryCheckpoints())
+        await handle_until(face, listener, written)
+    assert [(each.is_repeat, each.events) for each in results] == [(True, (Booked(n),)) for *_, n in STORED_BY_0_15]
+
+
+# --- a second use raises
+
+
 @grpc_only
 @each_api
 @pytest.mark.parametrize("batch", [None, 10])
 @pytest.mark.parametrize("has_db", [False, True])
 @in_face
-async def test_a_loop_in_a_handler_raises_at_each_delivery_and_the_remedy_charges_each_line_once(
+async def test_equal_lines_raise_at_each_delivery_and_the_upgrade_step_charges_each_line_once(
     face, settings, tmp_path, batch, has_db
 ):
+    step = in_step("uses a `purpose` or an `id` twice", "purpose=")
+
     async def charge(event, *_):
-        for index, price in enumerate([30, 12, 5]):
-            purpose = f"line {index}" if index and is_fixed else None
-            await face.do(accounts.decide("a", book(price), cause=event, purpose=purpose))
+        for index, price in enumerate([30, 30, 5]):
+            purpose = step(index=index) if is_fixed else {"purpose": "line"}
+            await face.do(accounts.decide("a", book(price), cause=event, **purpose))
         return STOP
 
     api = face.module
@@ -91,26 +145,82 @@ async def test_a_loop_in_a_handler_raises_at_each_delivery_and_the_remedy_charge
         listener = api.Listener(conn, "orders", handlers, checkpoints=store, batch=batch)
         is_fixed = False
         for _ in range(2):
-            with pytest.raises(InvalidArgument, match=DROPPED):
+            with pytest.raises(InvalidArgument, match=f"{USED} purpose='line' for stream 'a'"):
                 await face.do(listener.run())
         is_fixed = True
         await face.do(listener.run())
-        assert await face.do(accounts.load("a")) == ([30, 12, 5], 2)
+        assert await face.do(accounts.load("a")) == ([30, 30, 5], 2)
+
+
+@grpc_only
+@each_api
+@pytest.mark.parametrize("causes", [(False, False), (True, True), (True, False), (False, True)])
+@in_face
+async def test_the_second_use_of_an_id_raises_even_through_another_object(face, settings, causes):
+    async def charge(event):
+        for has_cause in causes:
+            accounts = ledger(conn, face.module.Aggregates)
+            await face.do(accounts.decide("a", book(1), id="x", cause=event if has_cause else None))
+        return STOP
+
+    async with opened(face, settings) as conn:
+        await face.do(conn.append("orders", NewEvent("Placed")))
+        listener = face.module.Listener(conn, "orders", face.function(charge), checkpoints=MemoryCheckpoints())
+        with pytest.raises(InvalidArgument, match=f"{USED} id='x' for stream 'a'.* its own id="):
+            await face.do(listener.run())
+
+
+@pytest.mark.parametrize("shares_object", [False, True])
+async def test_concurrent_uses_raise(conn, shares_object):
+    async def handle(event):
+        async with trio.open_nursery() as nursery:
+            for each in accounts, accounts if shares_object else ledger(conn):
+                nursery.start_soon(partial(each.decide, "a", book(1), cause=event, purpose="fee"))
+
+    accounts = ledger(conn)
+    with pytest.RaisesGroup(pytest.RaisesExc(InvalidArgument, match=USED)):
+        await deliver(conn, handle)
+    assert await accounts.load("a") == ([1], 0)
+
+
+async def test_a_second_use_stores_nothing_even_if_the_first_command_is_gone(conn):
+    async def handle(event):
+        await accounts.decide("a", book(1), cause=event, purpose="fee")
+        await conn.update_metadata("a", truncate_before=1)
+        await accounts.decide("a", book(2), cause=event, purpose="fee")
+
+    accounts = ledger(conn, whole_history=False)
+    with pytest.raises(InvalidArgument, match=USED):
+        await deliver(conn, handle)
+    assert await accounts.load("a") == ([], 0)
+
+
+async def test_two_functions_of_one_listener_belong_to_one_call(conn):
+    async def charge(amount, event):
+        await accounts.decide("a", book(amount), cause=event, purpose="fee")
+
+    accounts, first, second = ledger(conn), Handlers(), Handlers()
+    first.on("Placed")(partial(charge, 30))
+    second.on("Placed")(partial(charge, 2))
+    with pytest.raises(InvalidArgument, match=USED):
+        await deliver(conn, Handlers.all(first, second))
 
 
 @grpc_only
 @each_api
 @in_face
-async def test_a_second_command_outside_a_listener_raises(face, settings):
+async def test_a_loop_over_recipients_raises_outside_a_listener_too(face, settings):
+    def pay_to(name):
+        return face.do(accounts.decide_with("firm", [(accounts, name)], pay, cause=event, purpose="salary"))
+
     event = cause()
     async with opened(face, settings) as conn:
         accounts = ledger(conn, face.module.Aggregates)
-        await face.do(accounts.decide("a", lambda _: [Booked(30)], cause=event))
-        with pytest.raises(InvalidArgument, match=DROPPED):
-            await face.do(accounts.decide("a", lambda _: [Booked(2)], cause=event))
-        await face.do(accounts.decide_with("firm", [(accounts, "ana")], pay, cause=event, purpose="salary"))
-        with pytest.raises(InvalidArgument, match="whose events are in stream 'firm', so the command for"):
-            await face.do(accounts.decide_with("firm", [(accounts, "ben")], pay, cause=event, purpose="salary"))
+        assert [(await pay_to("ana"))[0].is_repeat for _ in range(2)] == [False, True]
+        with pytest.raises(
+            InvalidArgument, match="purpose='salary' was already used with this cause for stream 'firm'"
+        ):
+            await pay_to("ben")
 
 
 def recipe(name):
@@ -128,7 +238,7 @@ async def test_the_remedies_of_the_manual_pay_nobody_twice(conn, first):
             await accounts.decide_with("account-firm", [(accounts, name)], pay, cause=event, purpose="salary")
 
     accounts, staff = ledger(conn), ["account-ana", "account-ben"]
-    with pytest.raises(InvalidArgument, match=DROPPED):
+    with pytest.raises(InvalidArgument, match=USED):
         await deliver(conn, mistake)
     remedy = partial(recipe("pay_remaining_salaries"), accounts, pay)
     if first != staff[0]:
@@ -138,131 +248,125 @@ async def test_the_remedies_of_the_manual_pay_nobody_twice(conn, first):
     assert [(await accounts.load(name))[0] for name in ["account-firm", *staff]] == [[-10, -10], [10], [10]]
 
 
-def now():
-    return datetime.now(UTC)
+# --- what is no second use
 
 
-def reject(_):
-    raise ValueError("no")
-
-
-def in_days(days, _):
-    return [Booked(1, at=now() + timedelta(days))]
-
-
-def changing_line():
-    line = SimpleNamespace()
-    for line.price in 1, 2:
-        yield lambda _: [Booked(line.price, str(uuid4()))]
-
-
-def changing_variable():
-    for price in 1, 2:
-        yield lambda _: [Booked(price, at=now())]  # noqa: B023 - it is called before the next step
-
-
-@pytest.mark.parametrize(
-    "functions",
-    [changing_line, changing_variable, lambda: [partial(in_days, 1), partial(in_days, 2)], lambda: [book(1), reject]],
-)
-@pytest.mark.parametrize("arguments", [{}, {"purpose": "fee"}, {"id": "x"}])
-async def test_commands_that_differ_by_more_than_a_clock_raise(conn, functions, arguments):
+async def test_a_purpose_may_be_used_for_a_hundred_streams(conn):
     async def handle(event):
-        for function in functions():
-            await accounts.decide("a", function, cause=event, **arguments)
+        for number in range(100):
+            await accounts.decide(f"a-{number}", book(number), cause=event, purpose="fee")
 
     accounts = ledger(conn)
-    with pytest.raises(InvalidArgument, match=DROPPED):
-        await deliver(conn, handle)
+    await deliver(conn, handle)
+    assert [await accounts.load(f"a-{number}") for number in range(100)] == [([n], 0) for n in range(100)]
 
 
-@pytest.mark.parametrize(
-    "make",
-    [
-        lambda: lambda seen: [Booked(len(seen))],
-        lambda: lambda _: [Booked(1, at=now())],
-        lambda: lambda _: [Booked(1, f"{uuid4()} {time.time()}", now() + timedelta(days=1))],
-        lambda: partial(lambda at, _: [Booked(1, at=at)], now()),
-    ],
-)
-async def test_a_retry_loop_in_a_handler_is_a_duplicate(conn, options, make):
+@grpc_only
+async def test_a_stream_that_is_only_checked_is_not_used(conn):
     async def handle(event):
-        results.extend([await accounts.decide("a", make(), cause=event) for _ in range(3)])
+        for name in "ab":
+            others = [(accounts, "limits")]
+            await accounts.decide_with(name, others, lambda *_: ([Booked(1)], []), cause=event, purpose="fee")
 
-    accounts, results = ledger(conn, **options), []
-    await accounts.decide("a", book(7))
+    accounts = ledger(conn)
     for _ in range(2):
         await deliver(conn, handle)
-    assert [result.is_repeat for result in results] == [False] + [True] * 5
-    assert await accounts.load("a") == ([7, 1], 1)
+    assert [await accounts.load(name) for name in "ab"] == [([1], 0)] * 2
 
 
-async def test_a_retry_by_the_listener_may_send_something_else(conn):
+async def test_a_command_that_was_rejected_or_stored_nothing_may_be_sent_again(conn):
     async def handle(event):
-        tries.append(await accounts.decide("a", reject if tries else book(1), cause=event))
+        for function in reject, lambda _: [], book(1):
+            with suppress(ValueError):
+                results.append(await accounts.decide("a", function, cause=event, purpose="fee"))
+
+    accounts, results = ledger(conn), []
+    await deliver(conn, handle)
+    assert [result.events for result in results] == [(), (Booked(1),)]
+
+
+async def test_the_upgrade_step_for_a_retry_loop_applies_the_command_once(conn, caplog):
+    async def handle(event):
+        tries.append(await accounts.decide("a", reject if tries else book(1), cause=event, purpose=""))
         if len(tries) == 1:
             raise OSError("the mail server is down")
 
     accounts, tries = ledger(conn), []
-    await deliver(conn, handle, on_error=Retry(1))
+    await deliver(conn, handle, **in_step("uses a `purpose` or an `id` twice", "on_error=")(Retry=Retry))
     assert [result.is_repeat for result in tries] == [False, True]
+    assert not [warning for warning in warnings_in(caplog) if "purpose" in warning]
 
 
-async def test_two_equal_commands_are_logged_even_with_a_purpose(conn, caplog):
-    async def handle(event):
-        for _ in range(3):
-            await accounts.decide("a", book(1), cause=event, purpose="fee")
+@grpc_only
+@each_api
+@pytest.mark.parametrize("depth", [1, 2])
+@in_face
+async def test_a_nested_command_is_sent_again_after_a_conflict_and_still_counts_as_a_use(face, settings, depth):
+    async def nest(level, _):
+        if level < depth:
+            await face.do(accounts.decide(f"level-{level}", face.function(partial(nest, level + 1))))
+            return []
+        results.append(await face.do(accounts.decide("inner", book(1), id="x")))
+        if len(results) == 1:
+            await face.do(conn.append("level-0", NewEvent.of(Booked(7))))
+        return []
 
-    accounts = ledger(conn)
-    await deliver(conn, handle)
-    (warning,) = warnings_in(caplog)
-    assert "give only that one a new purpose=" in warning
+    async def handle(_):
+        await face.do(accounts.decide("earlier", book(1), id="x"))
+        await nest(0, None)
+        for stream in "earlier", "inner":
+            with pytest.raises(InvalidArgument, match=USED):
+                await face.do(accounts.decide(stream, book(2), id="x"))
+        return STOP
 
-
-async def test_another_listener_raises_unless_it_has_the_same_function(conn):
-    async def charge(event):
-        note = str(uuid4())
-        await accounts.decide("a", lambda _: [Booked(30, note)], cause=event)
-
-    accounts = ledger(conn)
-    await deliver(conn, charge, name="billing")
-    await deliver(conn, charge, name="billing-v2")
-    with pytest.raises(InvalidArgument, match=DROPPED):
-        await deliver(conn, lambda event: accounts.decide("a", book(2), cause=event), name="fees")
-    assert await accounts.load("a") == ([30], 0)
-
-
-async def test_two_functions_of_one_listener_belong_to_one_call(conn):
-    async def charge(amount, event):
-        await accounts.decide("a", book(amount), cause=event)
-
-    accounts, first, second = ledger(conn), Handlers(), Handlers()
-    first.on("Placed")(partial(charge, 30))
-    second.on("Placed")(partial(charge, 2))
-    with pytest.raises(InvalidArgument, match=DROPPED):
-        await deliver(conn, Handlers.all(first, second))
+    results = []
+    async with opened(face, settings) as conn:
+        accounts = ledger(conn, face.module.Aggregates)
+        await face.do(conn.append("orders", NewEvent("Placed")))
+        await face.do(
+            face.module.Listener(conn, "orders", face.function(handle), checkpoints=MemoryCheckpoints()).run()
+        )
+    assert [result.is_repeat for result in results] == [False, True]
 
 
-async def test_a_batch_may_have_a_hundred_events_with_one_id(conn):
+async def test_a_batch_may_have_a_hundred_events_with_one_id_if_each_is_the_cause(conn):
     async def handle(events):
         for event in events:
-            await accounts.decide("a", book(event.number), cause=event, id="request-17")
+            await accounts.decide("a", book(event.number), id="request-17", **arguments(event=event))
 
-    accounts = ledger(conn)
+    accounts, arguments = ledger(conn), lambda event: {}
     written = await conn.append("orders", [NewEvent("Placed") for _ in range(100)])
     listener = Listener(conn, "orders", handle, checkpoints=MemoryCheckpoints(), batch=100)
+    with pytest.raises(InvalidArgument, match="pass each event as cause="):
+        await listener.run()
+    arguments = in_step("uses a `purpose` or an `id` twice", "cause=")
     async with run_listeners(listener):
         await listener.reached(written)
     assert await accounts.load("a") == ([0], 0)
 
 
+@grpc_only
+async def test_a_batch_may_have_an_event_and_a_link_to_it(conn):
+    async def handle(events):
+        results.extend([await accounts.decide("a", book(1), cause=event, purpose="fee") for event in events])
+        return STOP
+
+    accounts, results = ledger(conn), []
+    await conn.append("order-1", NewEvent("Placed"))
+    await conn.append("order-links", NewEvent.link(await conn.read_event("order-1", 0)))
+    options = {"filter": Filter.by_stream("order-"), "resolve_links": True, "batch": 10}
+    await Listener(conn, ALL, handle, checkpoints=MemoryCheckpoints(), **options).run()
+    assert [result.is_repeat for result in results] == [False, True]
+
+
 async def test_a_task_that_outlives_its_handler_is_outside_the_call(conn):
     async def later(event):
         await trio.sleep(1)
-        await accounts.decide("a", book(2), cause=event)
+        for _ in range(2):
+            await accounts.decide("a", book(2), cause=event, purpose="fee")
 
     async def handle(event):
-        await accounts.decide("a", book(1), cause=event)
+        await accounts.decide("a", book(1), cause=event, purpose="fee")
         nursery.start_soon(later, event)
 
     accounts = ledger(conn)

@@ -63,7 +63,12 @@ async def test_each_stream_gets_its_events_its_result_and_the_metadata_of_its_ki
     await accounts.decide("a", deposit(10))
     others = [(totals, "b"), (totals, "c")]
     a, b, c = await accounts.decide_with(
-        "a", others, lambda a, b, c: ([Withdrawn(3)], [Deposited(1), Deposited(2)], []), cause=cause(), expected=0
+        "a",
+        others,
+        lambda a, b, c: ([Withdrawn(3)], [Deposited(1), Deposited(2)], []),
+        cause=cause(),
+        purpose="fee",
+        expected=0,
     )
     assert (a.state, a.events, a.first, a.number, a.is_repeat) == (Account([10, -3]), (Withdrawn(3),), 1, 1, False)
     assert (b.state, b.first, b.last, b.position) == (3, 0, 1, a.position)
@@ -332,12 +337,10 @@ async def pay_salaries(accounts, purpose):
         )
 
 
-async def test_a_redelivery_for_other_streams_is_a_duplicate_and_is_logged_once(conn, accounts, caplog):
+async def test_a_redelivery_for_other_streams_is_a_duplicate(conn, accounts):
     """Each `cause()` is another object, as if the event was read again."""
     await pay_salaries(accounts, lambda _: "salary")
     assert [await changes_in(conn, name) for name in "bcd"] == [[1], [], []]
-    [warning] = warnings_in(caplog)
-    assert "'c' already has events that were caused by event 0" in warning
 
 
 async def test_a_loop_with_the_recipient_in_the_purpose_pays_each_once(conn, accounts, caplog):

@@ -32,4 +32,4 @@ async def test_a_short_lived_job_starts_from_a_snapshot(face, settings):
         assert (retry.is_repeat, len(retry.events), retry.state, applied) == (True, 20, Account([1] * 20 + [2]), [2])
         assert (await face.do(job().load("a")), applied) == ((retry.state, 20), [2])
         with pytest.raises(InvalidArgument, match="a second Aggregates"):
-            await face.do(job().decide("a", deposit(9), cause=cause()))
+            await face.do(job().decide("a", deposit(9), cause=cause(), purpose="fee"))

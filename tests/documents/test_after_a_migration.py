@@ -233,7 +233,7 @@ def charging(conn):
     payments = Aggregates(conn, EventTypes(Charged), initial=lambda: None, evolve=lambda state, _: state)
 
     async def charge(event, _db):
-        await payments.decide("payments", lambda _: [Charged(event.json()["n"])], cause=event)
+        await payments.decide("payments", lambda _: [Charged(event.json()["n"])], cause=event, purpose="price")
 
     return charge
 

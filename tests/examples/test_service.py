@@ -175,6 +175,19 @@ async def test_a_replica_stays_in_service_while_a_migration_holds_up_the_read_mo
 
 
 @pytest.mark.parametrize("version", ["4.1.1", "26.1"])
+async def test_a_charge_and_its_refund_with_one_key_are_each_applied_once(conn, tmp_path):
+    await conn.append("account-ana", TYPES.encode(Deposited(Decimal(100))))
+    balances, payment = Balances(conn, str(tmp_path / "balances.db")), {"amount": "30", "id": str(uuid4())}
+    async with run_listeners(balances.listener) as listeners:
+        app = make_app(conn, balances, listeners)
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(app)) as client:
+            for operation in ["withdrawals", "deposits"] * 2:
+                response = await client.post(f"http://service/accounts/ana/{operation}", json=payment)
+                assert response.json() == {"id": payment["id"]}
+    assert [event.type async for event in conn.read_stream("account-ana")] == ["Deposited", "Withdrawn", "Deposited"]
+
+
+@pytest.mark.parametrize("version", ["4.1.1", "26.1"])
 async def test_the_health_check_fails_if_the_server_is_lost_while_it_asks_the_database(node, conn, tmp_path):
     class SlowBalances(Balances):
         async def is_reachable(self):

@@ -9,7 +9,7 @@ import trio
 from trio_extreme import ANY, Connection
 from trio_extreme.aggregates import commands, ids, parts, stalls
 from trio_extreme.aggregates.history import History
-from trio_extreme.aggregates.repeats import SentCommands
+from trio_extreme.aggregates.second_uses import Uses
 from trio_extreme.aggregates.turns import Turn
 from trio_extreme.net import reminders
 from trio_extreme.operations.writing import Append
@@ -154,9 +154,9 @@ def cause_ignored():
 
 @contextmanager
 def purpose_ignored():
-    """All commands of a cause are one, and nothing notices that the second differs."""
+    """All commands of a cause are one, and nothing notices that the second has other streams."""
     with (
         patch.object(commands, "identify", lambda given, cause, _: ids.identify(given, cause, cause and "any")),
-        patch.object(SentCommands, "find_rival", return_value=None),
+        patch.object(Uses, "add"),
     ):
         yield

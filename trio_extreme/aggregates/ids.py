@@ -31,8 +31,8 @@ def identify(id: str | UUID | None, cause: RecordedEvent | None, purpose: str | 
     """Check these arguments of a command, and return the texts that its repeats share."""
     if not isinstance(id, str | UUID | None) or id == "":
         refuse("id", "a non-empty string or a uuid.UUID", id)
-    if not isinstance(purpose, str | None) or purpose == "":
-        refuse("purpose", "a non-empty string", purpose)
+    if not isinstance(purpose, str | None):
+        refuse("purpose", "a string", purpose)
     if not isinstance(cause, RecordedEvent | None):
         refuse("cause", "an event that you have read, not its body or id", type(cause))
     if cause is not None and cause.type == LINK_TYPE:

@@ -1,11 +1,11 @@
 """The `Handlers` of the blocking API, whose functions are plain."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from trio_extreme.bridge.on_threads import ThreadCall
 from trio_extreme.listeners import handlers
-from trio_extreme.listeners.handlers import STOP
+from trio_extreme.listeners.handlers import STOP, call_handler
 from trio_extreme.model.events import Event
 
 
@@ -26,7 +26,8 @@ class Handlers(handlers.Handlers):
     def __call__(self, event: Event | list[Event], *more: Any) -> Any:
         """Handle one event, or those of a list one after another."""
         if isinstance(event, list):
-            return next((STOP for each in event if self(each, *more) is STOP), None)
+            results = (ThreadCall.complete(call_handler(_call_plain, self, each, *more)) for each in event)
+            return next((STOP for result in results if result is STOP), None)
         handler, event = self._find(event)
         if handler is handlers.ignore:
             return None
@@ -39,5 +40,9 @@ class _CombinedHandlers(handlers.CombinedHandlers, Handlers):
     def _call_each(self, *args: Any) -> Any:
         return ThreadCall.complete(super()._call_each(*args))
 
-    async def _call_function(self, function: Callable[..., Any], *args: object) -> object:
-        return await ThreadCall.result_of(function, function(*args), "handler")
+    def _call_isolated(self, function: Callable[..., Any], *args: object) -> Awaitable[object]:
+        return super()._call_isolated(_call_plain, function, *args)
+
+
+async def _call_plain(function: Callable[..., Any], *args: object) -> object:
+    return await ThreadCall.result_of(function, function(*args), "handler")

@@ -5,7 +5,11 @@ from collections.abc import Callable, Coroutine, Generator
 from contextvars import Context
 from typing import Any
 
+from trio.lowlevel import Task, current_task, enable_ki_protection, in_trio_task
 
+
+# Ctrl-C between two steps would abandon the coroutine in the middle of a wait.
+@enable_ki_protection
 @types.coroutine
 def run_in[*Ts, T](
     context: Context, function: Callable[[*Ts], Coroutine[Any, Any, T]], *args: *Ts
@@ -14,14 +18,20 @@ def run_in[*Ts, T](
     coroutine = function(*args)
     step: Callable[[Any], Any] = coroutine.send
     message = None
+    task: Task | None = None
+    original = None
     while True:
         try:
-            request = context.run(step, message)
+            # `trio.from_thread.run` lends the task the context of its thread, which must stay in effect.
+            request = context.run(step, message) if task is None or task.context is original else step(message)
         except StopIteration as returned:
             return returned.value  # type: ignore[no-any-return]
         finally:
             # An error and this frame would keep each other alive.
             del message
+        if task is None and in_trio_task():
+            task = current_task()
+            original = task.context
         try:
             step = coroutine.send
             message = yield request

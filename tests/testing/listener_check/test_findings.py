@@ -195,7 +195,8 @@ async def test_a_workflow_without_a_table_needs_a_cause(conn, tmp_path, kind, ha
         bills = Aggregates(conn, EventTypes(Billed), initial=lambda: None, evolve=lambda state, event: None)
 
         async def bill(event, *db):
-            await bills.decide("bills", lambda _: [Billed(event.stream)], cause=event if has_cause else None)
+            arguments = {"cause": event, "purpose": "bill"} if has_cause else {}
+            await bills.decide("bills", lambda _: [Billed(event.stream)], **arguments)
             if crashes:
                 raise crashes.pop()
 

@@ -20,7 +20,7 @@ from trio_extreme.listeners.caller_thread import Visit
 from trio_extreme.listeners.delivery import CheckpointedHandler
 from trio_extreme.listeners.dispatch.options import ListenerOptions, PlainOptions
 from trio_extreme.listeners.failures.retry_skip_park import Attempt
-from trio_extreme.listeners.handlers import STOP, handler_of
+from trio_extreme.listeners.handlers import STOP, call_handler
 from trio_extreme.listeners.transactions import Chain, TransactionalProgress
 from trio_extreme.model.events import Event
 
@@ -47,7 +47,7 @@ class ChainedVisit(Visit[Event], Chain):
     def __init__(self, handler: CheckpointedHandler, handle: _Handle, events: Sequence[Event]) -> None:
         super().__init__(handler, events, self._advance)
         self._progress = cast("TransactionalProgress", handler.progress)
-        self._call = handler_of(handler.progress.name, handle)
+        self._handle = handle
         # True from the return of one handler until the call of the next, unless the chain ends.
         self._is_between_events = False
 
@@ -84,7 +84,7 @@ class ChainedVisit(Visit[Event], Chain):
         session = cast("_Session", session_in(db))
         borrower = caller.borrower
         for following in self._events[1:]:
-            if await self._call(event, db) is STOP:
+            if await call_handler(self._handle, event, db) is STOP:
                 return STOP
             self._is_between_events = True
             is_ending = self._handler.stop_signal.is_set or await caller.is_cancelled()
@@ -95,7 +95,7 @@ class ChainedVisit(Visit[Event], Chain):
             event, db = following, session.open_next(text)
             self.last = event, db, witness, text
             self._is_between_events = False
-        return STOP if await self._call(event, db) is STOP else None
+        return STOP if await call_handler(self._handle, event, db) is STOP else None
 
     def _note_commit(self) -> None:
         self.handled += 1

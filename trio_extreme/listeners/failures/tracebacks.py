@@ -7,7 +7,7 @@ from trio_extreme.checkpoints.sql.origins import format_origin
 from trio_extreme.model.causes import shown_chain
 
 _PACKAGE = "trio_extreme."
-_OWN_MODULES = "trio_extreme.listeners."
+_OWN_MODULES = ("trio_extreme.listeners.", "trio_extreme.net.contexts")
 
 
 def format_traceback(error: BaseException) -> str:
