@@ -98,6 +98,27 @@ async def test_without_a_reason_only_a_lasting_failure_counts(is_restored):
                     assert await received(events) == [4]
 
 
+@pytest.mark.parametrize(("grown", "seconds"), [(0, 0), (5, 10)], ids=["past the end", "inside a record"])
+@pytest.mark.parametrize("consumer", ["running", "restarted", "reached"])
+async def test_without_a_reason_a_listener_waits_once_at_most(consumer, grown, seconds, store):
+    async def consume():
+        async with run_listeners(listener := listen(servers.conn, Seen(), ALL, checkpoints=store, filter=PEOPLE)):
+            await listener.catch_up()
+            if consumer == "running":
+                scope.deadline = trio.current_time() + seconds + 2
+                await servers.restore()
+                await trio.sleep_forever()
+        await servers.restore()
+        scope.deadline = trio.current_time() + seconds + 2
+        listener = listen(servers.conn, Seen(), ALL, checkpoints=store, filter=PEOPLE)
+        await (listener.reached(Position(0, 0)) if consumer == "reached" else listener.run())
+
+    async with open_servers("23.10", grpc=True) as servers:
+        await servers.grow(grown)
+        with trio.fail_after(100) as scope, pytest.raises(CheckpointError):
+            await consume()
+
+
 @both_protocols
 async def test_a_start_inside_a_record_is_no_checkpoint_of_another_log(version):
     async with open_server(version) as (_, conn):

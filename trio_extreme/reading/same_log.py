@@ -89,11 +89,10 @@ class LogCheck:
     def begin(self, checkpoint: Any, *, tests_position: bool) -> None:
         """Begin to check a server, for a consumer at a checkpoint. That is None unless it came from a server."""
         self._compares_end = self.furthest is not None and (checkpoint is None or checkpoint < self.furthest)
-        self._checkpoint = place = self.furthest if self._compares_end else checkpoint
+        self._checkpoint = self.furthest if self._compares_end else checkpoint
         self._unknown = [self.witness] if self.witness else []
-        is_tested = self.witness is not None and self.witness.checkpoint == place
-        if isinstance(place, Position) and (tests_position or self._compares_end) and not is_tested:
-            self._unknown.append(Witness(place, b""))
+        if tests_position or self._compares_end:
+            self._unknown += self._untested_position()
         self.is_complete = False
 
     async def admits(self, checkpoint: Any) -> bool:
@@ -105,7 +104,7 @@ class LogCheck:
             if self._compares_end:
                 await self.end.refuse_past_end(self._checkpoint)
                 self._compares_end = self.end.recheck_at is not None
-            self._unknown = [each for each in self._unknown if await self._ask(each) is Answer.UNKNOWN]
+            await self._ask_each()
         except (ServerError, TemporaryError) as error:
             if not _is_failure(error):
                 raise
@@ -143,6 +142,30 @@ class LogCheck:
         if trio.current_time() >= self._report_at:
             self._report_at = trio.current_time() + FIRST_REMINDER
             logger.warning("%s %s: %s", self.who, reaction, error)
+
+    def _untested_position(self) -> list[Witness]:
+        """Return the checkpoint as a place to read, if it is a position that no other read tests."""
+        place = self._checkpoint
+        is_tested = any(each.checkpoint == place for each in self._unknown)
+        return [Witness(place, b"")] if isinstance(place, Position) and not is_tested else []
+
+    async def _ask_each(self) -> None:
+        """Keep the places whose answer is unknown. After a failure it reads on, so that all waits of rule 5 overlap."""
+        unknown = []
+        failure = None
+        for witness in self._unknown:
+            try:
+                if await self._ask(witness) is Answer.UNKNOWN:
+                    unknown.append(witness)
+            except ServerError as error:
+                if isinstance(error, TemporaryError):
+                    raise
+                failure = failure or error
+                # The witness may never answer. This loop reaches the new place too.
+                self._unknown += self._untested_position()
+        if failure is not None:
+            raise failure
+        self._unknown = unknown
 
     async def _ask(self, witness: Witness) -> Answer:
         """Return the answer of one place in the log. Raises `CheckpointOfOtherLog`, and the error of a failed read."""

@@ -19,10 +19,11 @@ class Servers:
         self.restored = restored
         self.writer = writer
         self.conn = None
+        self.grpc = False
         self._target = original
 
     async def connect(self, host, _port):
-        return await self._target.connect(host, self._target.settings.port)
+        return await self._target.connect(host, self._target.http_port if self.grpc else self._target.settings.port)
 
     async def switch(self, node):
         previous = self._target
@@ -44,14 +45,17 @@ class Servers:
 
 
 @asynccontextmanager
-async def open_servers(version, **options):
+async def open_servers(version, *, grpc=False, **options):
+    """With `grpc`, `conn` uses that protocol even if the version has TCP."""
     async with (
         open_node(port=None, version=version, **options) as original,
         open_node(port=None, version=version, **options) as restored,
         open_connection(restored.settings, connect=restored.connect) as writer,
     ):
         servers = Servers(original, restored, writer)
-        async with open_connection(original.settings, connect=servers.connect) as servers.conn:
+        servers.grpc = grpc
+        settings = original.settings.replace(grpc=True, tls=False) if grpc else original.settings
+        async with open_connection(settings, connect=servers.connect) as servers.conn:
             kept = new_events(2)
             await writer.append("people", kept)
             await servers.conn.append("people", kept)

@@ -3,8 +3,6 @@
 The listener's own `Guard` is not enough: it may be paused or on standby, or only another process may run it.
 """
 
-from contextlib import suppress
-
 import trio
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
@@ -35,15 +33,10 @@ class CheckpointCheck:
         return self._runner.fitting_server != source.server and source.has_server
 
     async def passes_as_observed(self) -> bool:
-        """Return whether the checkpoints that `reached` has just loaded fit. That saves a second login to the store."""
+        """Like `apply`, for the checkpoints that `reached` has just loaded. That saves a second login to the store."""
         stored = None if self._runner.has_run else self._runner.observed
         async with self._turn:
-            if stored is not None:
-                with suppress(CheckpointBeyondEnd, CheckpointOfOtherLog):
-                    if self.is_due:
-                        await self._check(stored, None)
-                    return True
-        return False
+            return stored is not None and (not self.is_due or await self._find_fitting(stored, None) == stored)
 
     async def apply(self, end: int | Position | None = None) -> bool:
         """Return True if the checkpoints fit. Otherwise raise `Misfit`, or return False after a wait until they do.
@@ -57,17 +50,21 @@ class CheckpointCheck:
                 return True
             is_running = runner.has_run and not runner.current.has_ended
             stored = runner.known_checkpoints() if is_running else await self._load()
-            while True:
-                try:
-                    await self._check(stored, end)
-                except (CheckpointBeyondEnd, CheckpointOfOtherLog) as error:
-                    # A rebuild may have reset the checkpoints, for example while the check waited for a leader.
-                    checked, stored = stored, await self._load()  # noqa: ASYNC120 - the next call finds it too
-                    if stored == checked:
-                        await self._raise_or_wait(error, stored)  # noqa: ASYNC120 - as above
-                        return False
-                else:
-                    return True
+            return await self._find_fitting(stored, end) is not None
+
+    async def _find_fitting(self, stored: Known, end: int | Position | None) -> Known | None:
+        """Return these checkpoints or newer ones if they fit. Otherwise raise `Misfit`, or return None after a wait."""
+        while True:
+            try:
+                await self._check(stored, end)
+            except (CheckpointBeyondEnd, CheckpointOfOtherLog) as error:
+                # A rebuild may have reset the checkpoints, for example while the check waited for a leader.
+                checked, stored = stored, await self._load()  # noqa: ASYNC120 - the next call finds it too
+                if stored == checked:
+                    await self._raise_or_wait(error, stored)  # noqa: ASYNC120 - as above
+                    return None
+            else:
+                return stored
 
     async def _raise_or_wait(self, error: Misfit, stored: Known) -> None:
         runner = self._runner
