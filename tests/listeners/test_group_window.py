@@ -26,6 +26,8 @@ from trio_extreme import (
     open_admin,
     open_connection,
 )
+from trio_extreme.grpc.transport import HANDLERS
+from trio_extreme.operations.group_settings import ReadInfo
 
 pytestmark = pytest.mark.service_user
 
@@ -33,10 +35,10 @@ ROUND_TRIP = 0.03
 PARKED = "$persistentsubscription-jobs::g-parked"
 
 
-@pytest.fixture(params=["20.10", "26.1"])
-def version(request):
-    """TCP and gRPC. Both versions keep counting retries when a consumer leaves."""
-    return request.param
+@pytest.fixture
+def version():
+    """The window grows only over gRPC."""
+    return "26.1"
 
 
 class Worker:
@@ -120,14 +122,16 @@ async def test_replicas_and_tasks_share_a_backlog(node, conn, count, options):
     assert (worker.duplicates, await parked(node)) == (0, [])
 
 
-@pytest.mark.parametrize("version", ["26.1"])
-async def test_the_window_of_a_group_on_the_log_grows(node, conn):
-    await conn.create_persistent(ALL, "g", PersistentSettings(start_from=START), credentials=ADMIN)
-    await conn.append("jobs", new_events(2000))
+@pytest.mark.parametrize(("version", "stream"), [("26.1", ALL), ("20.10", "jobs"), ("3.9.4", "jobs")])
+async def test_the_window_grows_neither_on_the_log_nor_over_tcp(node, conn, stream):
+    await conn.create_persistent(stream, "g", PersistentSettings(start_from=START), credentials=ADMIN)
+    await conn.append("jobs", new_events(300))
     node.faults.delay(ROUND_TRIP)
     worker = Worker()
-    async with running(GroupListener(conn, ALL, "g", worker)):
-        await worker.until_done(2000, within=2)
+    async with running(GroupListener(conn, stream, "g", worker)):
+        await worker.until_done(300, within=10)
+    assert worker.retry_counts.keys() == {0}
+    assert trio.current_time() > 150 * ROUND_TRIP
 
 
 @pytest.mark.parametrize(("seconds", "concurrency", "window"), [(0.01, 1, 100), (0.04, 4, 100), (0.1, 1, 2)])
@@ -190,16 +194,19 @@ async def test_settings_without_room_keep_the_window_small(node, conn, caplog, s
     assert sum(f"2 events per round trip, because {reason}." in text for text in logged(caplog, logging.INFO)) == 1
 
 
-@pytest.mark.parametrize("version", ["20.10"])
-async def test_unknown_settings_keep_the_window_small(node, conn, caplog):
+async def test_unknown_settings_keep_the_window_small(node, conn, caplog, monkeypatch):
+    async def show_nothing(*_):
+        await trio.lowlevel.checkpoint()
+
+    # That is the answer of servers before 22.10.
+    monkeypatch.setitem(HANDLERS, ReadInfo, show_nothing)
     caplog.set_level(logging.INFO)
     await queue(node, conn, 300)
     worker = Worker()
-    # Nothing listens on this port of the network in memory.
-    async with connected(node, http_port=9) as other, running(listen(other, worker)):
+    async with running(listen(conn, worker)):
         await worker.until_done(300, within=10)
     assert worker.retry_counts == {0: 300}
-    assert "the settings of its group are unknown (they need $admins, or" in caplog.text
+    assert "because the settings of its group are unknown." in caplog.text
 
 
 async def test_redeliveries_do_not_make_the_window_grow(node, conn):
@@ -214,13 +221,15 @@ async def test_redeliveries_do_not_make_the_window_grow(node, conn):
 
 
 @pytest.mark.parametrize(("small", "overflows"), [(0, 0), (100, 1)])
-async def test_large_events_get_a_window_that_fits_the_buffer(node, conn, caplog, small, overflows):
+@pytest.mark.parametrize("part", ["data", "metadata"])
+async def test_large_events_get_a_window_that_fits_the_buffer(node, conn, caplog, *, small, overflows, part):
     await queue(node, conn, small)
-    await conn.append("jobs", [NewEvent("Large", bytes(1000)) for _ in range(700)])
+    await conn.append("jobs", [NewEvent("Large", **{part: bytes(1000)}) for _ in range(700)])
     worker = Worker(lambda _: 0.001)
     async with connected(node, buffer_bytes=200_000) as other, running(listen(other, worker)):
         await worker.until_done(small + 700, within=20)
-    assert caplog.text.count("waited for their consumer") == overflows
+    assert caplog.text.count("waited for their consumer. That is more than buffer_bytes (200,000)") == overflows
+    assert "message_timeout" not in caplog.text
     assert worker.duplicates == 0
 
 

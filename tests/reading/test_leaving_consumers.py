@@ -7,7 +7,7 @@ import trio
 
 from tests.support.helpers import new_events
 from trio_extreme import START, NakAction, PersistentSettings
-from trio_extreme.grpc.consuming import PROXY_LAG
+from trio_extreme.grpc.leaving import PROXY_LAG
 
 
 @pytest.fixture
@@ -28,7 +28,7 @@ async def create(conn, stream, count):
 
 @pytest.mark.parametrize(("lag", "last"), [(PROXY_LAG, 99), (0, None)])
 async def test_the_last_naks_arrive_only_because_of_the_delay(conn, monkeypatch, lag, last):
-    monkeypatch.setattr("trio_extreme.grpc.consuming.PROXY_LAG", lag)
+    monkeypatch.setattr("trio_extreme.grpc.leaving.PROXY_LAG", lag)
     await create(conn, "jobs", 100)
     await park_and_leave(conn, "jobs", 100)
     await trio.sleep(1)

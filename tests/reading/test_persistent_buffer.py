@@ -1,11 +1,15 @@
 """A group's buffer by itself: whatever is pushed, taken, acked, nacked and interrupted, in any order."""
 
+from functools import partial
+from types import SimpleNamespace
+
 from hypothesis import given, strategies as st
 
 from tests.support.grouping import delivery
 from trio_extreme import NakAction
 from trio_extreme.engine.mailbox import Opened
 from trio_extreme.reading.persistent_buffer import PersistentBuffer
+from trio_extreme.reading.returned_events import ReturnedEvents
 from trio_extreme.tcp.transport import TcpTransport
 
 IN_FLIGHT = 4
@@ -22,6 +26,8 @@ class Model:
             1_000_000,
             TcpTransport(),
             on_overflow=self.overflow,
+            # The ids of a category do not repeat, so this needs no engine.
+            make_returned=partial(ReturnedEvents, SimpleNamespace(requests=None), ("$ce-s", "g"), None, in_flight=1),
         )
         self.connections = 0
         #: The numbers of the events that were pushed through the current connection and not taken since.

@@ -102,7 +102,8 @@ async def test_the_run_of_a_group_listener_returns(node, conn, stream, responds)
     for turns in range(20):
         if not responds:
             node.faults.pause()
-        with trio.fail_after(1):
+        # A stop gives a join two seconds, because the group may have sent events to it.
+        with trio.fail_after(1 if responds else 3):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(stop_after, turns)
                 await listener.run()

@@ -15,7 +15,7 @@ from tests.sessions.scenario import client_tasks
 from tests.sessions.steps import GRPC, TCP, cancelled_at
 from trio_extreme import NewEvent, StreamMetadata, open_connection
 from trio_extreme.embedded import open_node
-from trio_extreme.grpc.consuming import PROXY_LAG
+from trio_extreme.grpc.leaving import PROXY_LAG
 
 pytestmark = pytest.mark.slow
 
@@ -123,7 +123,7 @@ async def test_a_cancelled_call_does_not_disturb_other_tasks(
 ):
     """With the lower limit, most requests wait in the limiter."""
     # The other tasks never sleep, so the clock stands still, and a leaving consumer would stay for ever.
-    monkeypatch.setattr("trio_extreme.grpc.consuming.PROXY_LAG", 0)
+    monkeypatch.setattr("trio_extreme.grpc.leaving.PROXY_LAG", 0)
     async with open_node(port=None, version=version) as node:
         settings = node.settings.replace(max_in_flight=max_in_flight)
         async with open_connection(settings, connect=node.connect) as conn:

@@ -44,7 +44,7 @@ async def look_up(
     shown = None
     if engine.settings.grpc:
         with trio.move_on_at(halfway_to(deadline)):
-            shown = await _ask_leader(engine, ReadInfo(stream, group), credentials, deadline)
+            shown = await look_up_over_grpc(engine, stream, group, credentials, deadline)
     if shown is None and not needs_progress:
         shown = await engine.requests.call(ReadStored(stream, group), credentials, deadline=deadline)
     if shown is None:
@@ -58,13 +58,15 @@ def halfway_to(deadline: float) -> float:
     return (trio.current_time() + deadline) / 2
 
 
-async def _ask_leader(engine: Engine, read: ReadInfo, credentials: Credentials | None, deadline: float) -> Shown | None:
+async def look_up_over_grpc(
+    engine: Engine, stream: str, group: str, credentials: Credentials | None, deadline: float
+) -> Shown | None:
     """Go to the leader first, because a follower answers this request with "unavailable" instead of a redirect."""
     # A follower redirects only users who may read the stream of the check. Most who may not read the group's stream,
     # such as `$all`, may read an ordinary one.
     with suppress(ServerError):
         await engine.requests.call(CheckLeader(NO_GROUP), credentials, deadline=deadline)
-    return await engine.requests.ask_leader(read, read.stream, credentials, deadline)
+    return await engine.requests.ask_leader(ReadInfo(stream, group), stream, credentials, deadline)
 
 
 async def _ask_web_interface(engine: Engine, stream: str, group: str, credentials: Credentials | None) -> Shown | None:

@@ -127,7 +127,8 @@ class Session(ABC):
         With the stream and the name of a `group`, it need not wait for the consumers of other groups.
         """
 
-    async def consumers_left(self, group: tuple[str, str]) -> None:  # noqa: B027 - over TCP, they leave at once
+    @abstractmethod
+    async def consumers_left(self, group: tuple[str, str]) -> None:
         """Wait until the consumers that are leaving this group can get no more events."""
 
     async def next_gossip(self, seconds: float) -> Sequence[Member]:

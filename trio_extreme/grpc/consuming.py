@@ -2,11 +2,10 @@
 
 Its acks are the body of its call, which proxies limit. So before that is full it takes no more events, waits until
 those it has are acked or nacked, and joins the group again. The group sends the events that it did not take once more,
-with a retry count that is higher by 1, and the user sees each of them once.
+with a retry count that is higher by 1, and the user sees each of them once, unless they share an id (`Returns`).
 """
 
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import Any
@@ -15,12 +14,13 @@ import trio
 
 from trio_extreme.engine.pending_subscription import PendingSubscription
 from trio_extreme.errors import AccessDenied, GroupNotFound, TooManyConsumers
-from trio_extreme.grpc.calls import CallCut, CallFailed, ChannelLost, prefixed
+from trio_extreme.grpc.calls import CallCut, CallFailed, prefixed
 from trio_extreme.grpc.client_call import ClientCall
 from trio_extreme.grpc.events import name_stream, set_id, split_events
-from trio_extreme.grpc.exchange import MAX_BODY, Carrier, Exchange
+from trio_extreme.grpc.exchange import MAX_BODY, Exchange
 from trio_extreme.grpc.groups import group_exists, name_group
 from trio_extreme.grpc.joining import METHOD, Joins
+from trio_extreme.grpc.leaving import give_back, leave
 from trio_extreme.grpc.messages import METHODS
 from trio_extreme.grpc.reading import find_last_number
 from trio_extreme.grpc.refusals import hides_its_cause
@@ -34,9 +34,6 @@ _Request = METHODS[METHOD].request
 
 DRAIN_TIME = 10.0
 """Seconds to wait for the last acks of a full call. After that, the group delivers their events again."""
-
-PROXY_LAG = 0.05
-"""Seconds for the last acks to reach their group. Proxies and servers answer a ping before they pass acks on."""
 
 _ACK_SIZE = 64
 """Bytes of an ack that is sent alone, with room to spare."""
@@ -153,6 +150,8 @@ class Consumer:
                 return self._request.mailbox.is_settled
             if call.error is not None:
                 raise call.error
+            if not call.is_done and (returns := self._request.mailbox.returns) is not None:
+                returns.give_back_waiting()
             return False
         finally:
             self._leave(call)
@@ -178,6 +177,8 @@ class Consumer:
             for item in split_events(messages):
                 if isinstance(item, list):
                     self._request.push(item)
+        elif (returns := self._request.mailbox.returns) is not None:
+            give_back(returns, messages)
 
     def _acknowledge(self, take: Callable[[], list[Settlement]]) -> None:
         self._exchange.session.acks_queued += 1
@@ -209,21 +210,9 @@ class Consumer:
     def _leave(self, call: ClientCall) -> None:
         call.on_receive = None
         session = self._exchange.session
+        returns = self._request.mailbox.returns
         # The wait of another consumer may have covered these acks.
-        if call.is_done or self._last_acks <= session.acks_arrived:
+        if call.is_done or (returns is None and self._last_acks <= session.acks_arrived):
             call.cancel()
         else:
-            session.wind_up(partial(_leave_after_acks, session, call), group=self._group)
-
-
-async def _leave_after_acks(session: Carrier, call: ClientCall) -> None:
-    """Cancel a call once the server should have read its acks. The protocol cannot confirm that."""
-    queued = session.acks_queued
-    try:
-        with suppress(ChannelLost):
-            await session.channel.flushed()
-            await session.channel.ping()
-        await trio.sleep(PROXY_LAG)
-        session.acks_arrived = max(session.acks_arrived, queued)
-    finally:
-        call.cancel()
+            session.wind_up(partial(leave, session, call, returns), group=self._group)

@@ -3,7 +3,7 @@
 Rule 1: a join is cancelled only after its answer. Servers miss an earlier cancellation: they keep the consumer and give
 it events until they load the group again. So a join that nobody needs stays open in a task of the session.
 Rule 2: a starting server drops joins silently, and looks like a slow one. So a few more are sent beside the first, and
-the first to be confirmed is used.
+the first to be confirmed is used. The events of the others are given back.
 Rule 3: a join without an answer after `JOIN_LIFE` counts as dropped.
 """
 
@@ -14,10 +14,12 @@ from typing import Any, Self
 
 import trio
 
+from trio_extreme.engine.pending_subscription import PendingSubscription
 from trio_extreme.errors import OperationTimedOut
 from trio_extreme.grpc.calls import CallCut, CallFailed, CallNotProcessed
 from trio_extreme.grpc.client_call import ClientCall
 from trio_extreme.grpc.exchange import Exchange
+from trio_extreme.grpc.leaving import give_back, leave
 from trio_extreme.grpc.refusals import CALL_ERRORS, hides_its_cause
 from trio_extreme.operations.base import RetryLater
 from trio_extreme.operations.persistent import Connect
@@ -43,6 +45,7 @@ class Joins:
     def __init__(self, exchange: Exchange, operation: Connect, request: Any) -> None:
         self._exchange = exchange
         self._operation = operation
+        self._group = operation.stream, operation.group
         self._request = request
         self._began = trio.current_time()
         # The open joins, oldest first, each with the time at which it was sent.
@@ -127,22 +130,29 @@ class Joins:
 
     def _give_up(self, call: ClientCall, sent: float) -> None:
         call.on_receive = None
-        if call.is_done or not call.stream_id or call.take_nowait():
+        if call.is_done or not call.stream_id:
             call.cancel()
             return
         session = self._exchange.session
-        ended = trio.Event()
+        answered = trio.Event()
         seconds = max(0.0, sent + JOIN_LIFE - trio.current_time())
-        session.wind_up(partial(_cancel_when_answered, call, ended), seconds=seconds)
+        session.wind_up(partial(self._leave_when_answered, call, answered), seconds=seconds)
         # If a later join was answered, this one was probably dropped.
-        if sent >= self._answered:
-            session.wind_up(ended.wait, group=(self._operation.stream, self._operation.group), seconds=LAST_WAIT)
+        if sent >= self._answered or call.bytes_received:
+            session.wind_up(answered.wait, group=self._group, seconds=LAST_WAIT)
 
-
-async def _cancel_when_answered(call: ClientCall, ended: trio.Event) -> None:
-    try:
-        with suppress(*CALL_ERRORS):
-            await call.receive()
-    finally:
-        call.cancel()
-        ended.set()
+    async def _leave_when_answered(self, call: ClientCall, answered: trio.Event) -> None:
+        session, request = self._exchange.session, self._exchange.request
+        assert isinstance(request, PendingSubscription)
+        is_leaving = False
+        try:
+            with suppress(*CALL_ERRORS):
+                messages = await call.receive()
+                if (returns := request.mailbox.returns) is not None:
+                    give_back(returns, messages)
+                    session.wind_up(partial(leave, session, call, returns), group=self._group)
+                    is_leaving = True
+        finally:
+            if not is_leaving:
+                call.cancel()
+            answered.set()

@@ -6,6 +6,8 @@ with one window. Leaving adds 1 to the retry count of the events that were waiti
 Rule 1: the window grows to a second's work if the handlers are quick and a backlog waits. Only first deliveries count.
 So a listener gives an event back only a few times, and an event that ends the process does so in a large window once.
 Rule 2: the window grows only if the group's settings are known, and leave room for these retries and for the wait.
+It does not grow over TCP, where large events would hold up all other answers. It does not grow on `$all`, or once
+events have shared an id, because the server can forget such events (`reading/returned_events.py`).
 Rule 3: a larger window shrinks after a second in which less than half of it was finished. It also ends with its
 connection, because the group may have been updated, and each lost connection costs all held events a retry.
 Rule 4: a stay that ends begins no further call, and leaves when its running calls have been acked. It leaves at the
@@ -23,13 +25,14 @@ from typing import Any
 import trio
 
 from trio_extreme.client.connection import Connection
-from trio_extreme.client.group_lookup import look_up
+from trio_extreme.client.group_lookup import look_up_over_grpc
 from trio_extreme.errors import TrioExtremeError
 from trio_extreme.model.events import PersistentEvent
 from trio_extreme.model.groups import ConsumerStrategy, NakAction, PersistentSettings
 from trio_extreme.model.values import ALL, Credentials
 from trio_extreme.net.nursery import open_plain_nursery
-from trio_extreme.operations.persistent import ChangeGroup, Nak, Settlement
+from trio_extreme.operations.persistent import Nak, Settlement
+from trio_extreme.reading.deliveries import ID_SIZE
 from trio_extreme.reading.persistent import PersistentSubscription
 from trio_extreme.reading.readers import TURN
 
@@ -62,16 +65,19 @@ class Window:
     def __init__(
         self,
         conn: Connection,
+        stream: str,
         credentials: Credentials | None,
         who: str,
+        *,
         smallest: int,
         concurrency: int,
-        *,
         is_fixed: bool,
     ) -> None:
         self.size = smallest
         self.smallest = smallest
-        self.largest = smallest if is_fixed else max(smallest, _LARGEST)
+        can_grow = not is_fixed and conn._engine.settings.grpc and stream != ALL
+        self.largest = max(smallest, _LARGEST) if can_grow else smallest
+        self.has_met_shared_ids = False
         #: The group's, as of the last growth.
         self.message_timeout: float = _DEFAULTS.message_timeout
         #: The last events of the previous stay, each with its nak, or with None for an ack.
@@ -119,22 +125,20 @@ class Window:
         """Return whether many events wait. The distance between the period's events is the unit for that."""
         end: int | None = None
         with suppress(TrioExtremeError):
-            if stream == ALL:
-                end = (await self._conn.head(credentials=self._credentials)).commit
-            else:
-                end = await self._conn.last_number(stream, credentials=self._credentials)
-        first, last = _offset(period.first), _offset(period.last)
-        return end is not None and end - last >= _MIN_BACKLOG * max(1, (last - first) / period.new)  # noqa: ASYNC910 - both calls wait
+            end = await self._conn.last_number(stream, credentials=self._credentials)
+        first, last = period.first.checkpoint, period.last.checkpoint
+        return end is not None and end - last >= _MIN_BACKLOG * max(1, (last - first) / period.new)  # noqa: ASYNC910 - the call waits
 
     async def may_grow(self, stream: str, group: str) -> bool:
         """Look up the group's settings, and log what keeps the window small."""
         engine = self._conn._engine
         shown = None
         with suppress(TrioExtremeError):
-            shown = await look_up(engine, ChangeGroup(stream, group), self._credentials, engine.requests.deadline())
-        if shown is None:
-            remedy = "" if engine.settings.grpc else " (they need $admins, or the server's web port as http_port)"
-            obstacle: str | None = f"the settings of its group are unknown{remedy}"
+            shown = await look_up_over_grpc(engine, stream, group, self._credentials, engine.requests.deadline())
+        if self.has_met_shared_ids:
+            obstacle: str | None = "some of its events share an id"
+        elif shown is None:
+            obstacle = "the settings of its group are unknown"
         elif (obstacle := _find_obstacle(shown.settings)) is None:
             self.message_timeout = shown.settings["message_timeout"]
         if obstacle not in (None, self._obstacle):
@@ -158,12 +162,7 @@ def _find_obstacle(settings: Mapping[str, Any]) -> str | None:
 
 def _identify(event: PersistentEvent) -> object:
     # Different events can have the same id.
-    return event.ack_id_bytes, event.stream, event.checkpoint
-
-
-def _offset(event: PersistentEvent) -> int:
-    position = event.position
-    return event.checkpoint if position is None else position.commit
+    return event.ack_id_bytes[:ID_SIZE], event.stream, event.checkpoint
 
 
 class _Period:
@@ -186,7 +185,7 @@ class _Period:
         self.finished += len(events)
         self.busy += seconds
         for event in events:
-            self.bytes += len(event.data)
+            self.bytes += len(event.data) + len(event.metadata)
             if not event.retry_count:
                 if not self.new:
                     self.first = event
@@ -222,8 +221,13 @@ class Stay:
         return event.lease.subscription is self._buffer.identity
 
     def has_given_back(self, event: PersistentEvent) -> bool:
-        """Return whether the group will deliver a waiting event again. Any thread may ask."""
+        """Return whether a waiting event has gone back to the group. Any thread may ask."""
         return self.events._cancelled or event.lease is not self._buffer.connection
+
+    def give_back(self, events: Sequence[PersistentEvent]) -> None:
+        """Note that these events are not handled in this stay, unless they were nacked."""
+        if events:
+            self.events._give_back(events)
 
     async def settle(self, event: PersistentEvent, nak: Nak | None = None) -> None:
         """Nak an event, or else ack it."""
@@ -287,6 +291,7 @@ class Stay:
                 yield
             finally:
                 scope.cancel()
+                self._note_shared_ids()
                 if self._is_enlarged or self._resized.is_set():
                     self._window.settled = {_identify(event): nak for event, nak in self._settled}
 
@@ -308,12 +313,17 @@ class Stay:
             await self._is_quick.wait()
             period = self._period
             if period.new and await window.has_backlog(stream, period):
+                self._note_shared_ids()
                 if not await window.may_grow(stream, self.events.group):
                     await trio.sleep(_REFUSAL_TIME)
                 elif (size := self._find_larger_size(period)) and not self._has_slow_call():
                     self._resize(size)
             await trio.sleep(_PERIOD)
             self._is_quick = trio.Event()
+
+    def _note_shared_ids(self) -> None:
+        has_aliases = self._connection is not None and self._connection.deliveries.has_aliases
+        self._window.has_met_shared_ids |= has_aliases or self._buffer.returned.has_found_shared_ids
 
     def _find_larger_size(self, period: _Period) -> int | None:
         size = self._window.fit_to(period)
