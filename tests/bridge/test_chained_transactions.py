@@ -19,7 +19,6 @@ from trio_extreme.model.user_functions import UnusableHandler
 
 COUNT = 40
 SETUP = """
-PRAGMA foreign_keys = ON;
 CREATE TABLE IF NOT EXISTS seen (number INTEGER PRIMARY KEY, parent REFERENCES seen DEFERRABLE INITIALLY DEFERRED)
 """
 INSERT = "INSERT INTO seen VALUES (?, NULL)"
@@ -46,7 +45,7 @@ class Shop:
         if not isinstance(handle, self.face.module.Handlers):
             handle = self.face.function(handle)
         async with opened(self.face, self.settings) as conn:
-            checkpoints = store(self.path, setup=SETUP)
+            checkpoints = store(self.path, setup=SETUP, configure="PRAGMA foreign_keys = ON")
             self.listener = self.face.module.Listener(conn, "people", handle, checkpoints=checkpoints, **options)
             yield self.listener
 

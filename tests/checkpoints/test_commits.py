@@ -79,7 +79,7 @@ async def test_the_stores_for_trio_do_the_same(conn, dsn, path, autojump_clock, 
     # The clock must not jump while the listener waits for a real database.
     autojump_clock.rate, autojump_clock.autojump_threshold = 1, inf
     if kind == "sqlite":
-        model, store = SqliteModel(path), SqliteCheckpoints(path, setup="PRAGMA foreign_keys = ON")
+        model, store = SqliteModel(path), SqliteCheckpoints(path, configure="PRAGMA foreign_keys = ON")
     else:
         model = PostgresModel(dsn) if kind == "postgres" else AlchemyModel(dsn.replace("://", "+psycopg://"))
         store = model.store()

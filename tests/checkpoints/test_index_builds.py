@@ -10,15 +10,13 @@ import sqlalchemy as sa
 
 from tests.bridge.using import PATIENCE, wait_until
 from tests.checkpoints.drivers import DRIVERS, each_driver
-from tests.checkpoints.shop import OFFLINE, role, settings, shop, start
+from tests.checkpoints.shop import role, settings, shop, start
 from tests.checkpoints.test_database_setups import database
-from tests.checkpoints.test_restarts_with_partitions import POOLED
 from tests.checkpoints.test_versions_in_django import django
 from tests.support.postgres import query
 from trio_extreme import DeadLetter, PostgresCheckpoints, ReadModelVersion
 from trio_extreme.checkpoints.django import DjangoCheckpoints
 from trio_extreme.checkpoints.sql.postgres.locks import lock_key
-from trio_extreme.checkpoints.sql.postgres.setup import tables_to_lock
 
 __all__ = ["database", "django", "role", "settings", "shop", "start"]
 
@@ -38,6 +36,7 @@ SLOWLY = """
 CREATE = "CREATE INDEX CONCURRENTLY by_day ON sales (slowly(n))"
 REINDEX = "REINDEX INDEX CONCURRENTLY by_day"
 WARNING = "builds an index concurrently"
+HAS_WAITED = "SELECT FROM pg_locks WHERE waitstart < clock_timestamp() - interval '0.3 s' AND locktype = 'relation'"
 QUEUE = "SELECT FROM pg_locks WHERE locktype = 'advisory' AND NOT granted"
 
 
@@ -89,47 +88,32 @@ def count_requests(postgres):
 @with_own_store
 @pytest.mark.parametrize("sql", [CREATE, REINDEX])
 @pytest.mark.usefixtures("sales")
-def test_a_replica_waits_for_a_build_and_says_so(*, start, shop, dsn, role, driver, sql, count_requests, caplog):
+def test_a_replica_waits_for_a_build_and_says_so(*, start, shop, dsn, role, driver, sql, caplog):
     # An ordinary role sees little of the sessions of other roles.
     shop.query("ALTER TABLE sales OWNER TO clerk")
     if sql == REINDEX:
         shop.query(CREATE)
     with building(dsn, sql):
         replica = start(store=driver.store(role, setup=SETUP, timeout=2))
-        replica.until(lambda: WARNING in caplog.text)
+        replica.until(lambda: WARNING in caplog.text or shop.query(HAS_WAITED))
+        assert WARNING in caplog.text
     replica.until_at(0)
     assert "on the table public.sales" in caplog.text
-    assert count_requests() == 0
     assert shop.rows() == [0]
 
 
 @with_own_store
 @pytest.mark.usefixtures("sales")
-def test_a_reconnecting_listener_waits_for_a_build(*, start, shop, dsn, driver, count_requests, caplog):
-    replica = start(store=driver.store(dsn, setup=SETUP, timeout=2))
+@pytest.mark.parametrize("options", [{}, {"partitions": 2}], ids=str)
+def test_a_listener_reconnects_during_a_build(*, start, shop, dsn, driver, options, count_requests):
+    replica = start(store=driver.store(dsn, setup=f"{SETUP}; SELECT 1", timeout=2), **options)
     replica.until_at(0)
     with building(dsn):
         shop.query("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'trio_extreme'")
         shop.append(1)
-        replica.until(lambda: WARNING in caplog.text)
-        assert replica.status.state is OFFLINE
-    replica.until_at(1)
+        replica.until_at(1)
     assert count_requests() == 0
     assert shop.rows() == [0, 1]
-
-
-@with_own_store
-@pytest.mark.usefixtures("sales")
-def test_a_pooled_connection_that_repeats_setup_waits_for_a_build(*, start, shop, dsn, driver, count_requests, caplog):
-    store = driver.store(dsn, setup=f"{SETUP}; SELECT 1", timeout=2)
-    replica = start(store=store, partitions=2)
-    replica.until_at(0)
-    with building(dsn):
-        shop.query(f"SELECT pg_terminate_backend(pid) {POOLED}")
-        shop.append(1)
-        replica.until(lambda: "setup waits for a lock" in caplog.text)
-    replica.until_at(1)
-    assert count_requests() == 0
 
 
 @with_own_store
@@ -189,15 +173,15 @@ def test_requests_stay_short_if_setup_locks_the_table_in_a_block(start, shop, ds
 
 @with_own_store
 @pytest.mark.usefixtures("sales")
-def test_a_build_on_a_partition_holds_its_parent(*, start, shop, dsn, driver, count_requests, caplog):
+def test_a_build_on_a_partition_holds_its_parent(start, shop, dsn, driver, caplog):
     setup = "CREATE INDEX IF NOT EXISTS of_all ON all_sales (n)"
     shop.query("CREATE TABLE all_sales (n int) PARTITION BY RANGE (n)")
     shop.query(f"ALTER TABLE all_sales ATTACH PARTITION sales DEFAULT; {setup}")
     with building(dsn):
         replica = start(store=driver.store(dsn, setup=setup, timeout=1))
-        replica.until(lambda: WARNING in caplog.text)
+        replica.until(lambda: WARNING in caplog.text or shop.query(HAS_WAITED))
+        assert WARNING in caplog.text
     replica.until_at(0)
-    assert count_requests() == 0
 
 
 @with_own_store
@@ -208,7 +192,7 @@ def test_a_build_on_a_partition_holds_its_parent(*, start, shop, dsn, driver, co
         {"setup": TABLE},
         {"setup": f"DO $$ BEGIN IF to_regclass('by_number') IS NULL THEN {INDEX}; END IF; END $$"},
         {"setup": f"{TABLE}; CREATE INDEX IF NOT EXISTS of_seen ON seen (number)"},
-        {"setup": f"CREATE SCHEMA IF NOT EXISTS blue; SET search_path = blue, public; {SETUP}"},
+        {"setup": f"CREATE SCHEMA IF NOT EXISTS blue; SET LOCAL search_path = blue, public; {SETUP}"},
         {"setup": f"{SETUP}; CREATE TABLE IF NOT EXISTS seen (n int)", "version": ReadModelVersion("reports", "2")},
     ],
     ids=["no index", "conditional", "other table", "own search path", "other version"],
@@ -231,13 +215,12 @@ def test_an_unchanged_column_of_the_parent_is_no_reason_to_wait_for_a_partition(
 @with_own_store
 @pytest.mark.usefixtures("sales")
 def test_a_build_in_another_schema_does_not_shorten_the_requests(start, shop, dsn, driver):
-    has_waited = "SELECT FROM pg_locks WHERE waitstart < clock_timestamp() - interval '0.3 s' AND locktype = 'relation'"
     shop.query("CREATE SCHEMA archive; CREATE TABLE archive.sales AS SELECT 0 AS n")
     with building(dsn, CREATE.replace("sales", "archive.sales")):
         with psycopg.connect(dsn) as reader:
             reader.execute("SELECT FROM sales")
             replica = start(store=driver.store(dsn, setup="ALTER TABLE sales ADD COLUMN IF NOT EXISTS n int"))
-            wait_until(lambda: shop.query(has_waited))
+            wait_until(lambda: shop.query(HAS_WAITED))
         replica.until_at(0)
 
 
@@ -326,17 +309,3 @@ def test_setup_still_makes_autovacuum_give_way(*, start, shop, role, driver, pos
     start(store=driver.store(role, setup=SETUP)).until_at(0)
     assert "canceling autovacuum task" in postgres.read_log()[before:]
     assert WARNING not in caplog.text
-
-
-@pytest.mark.parametrize(
-    ("setup", "tables"),
-    [
-        ("create unique index if not exists on_hand on only Shop . Sales(n)", {("shop", "sales")}),
-        ('-- ALTER TABLE old\nALTER TABLE IF EXISTS "Big ""Sales""" ADD n int', {('Big "Sales"',)}),
-        ("CREATE OR REPLACE TRIGGER t AFTER UPDATE ON sales EXECUTE FUNCTION f()", {("sales",)}),
-        ("SET search_path = blue; ALTER TABLE a ADD n int; ALTER TABLE red.b ADD n int", {("red", "b")}),
-        ("INSERT INTO notes VALUES ('; ALTER TABLE sales') ON CONFLICT DO NOTHING", set()),
-    ],
-)
-def test_the_tables_that_setup_plainly_locks(setup, tables):
-    assert tables_to_lock(setup) == tables

@@ -375,10 +375,10 @@ async def test_a_changed_psycopg_gets_one_warning_and_cursors(shop, change, monk
 
 
 @in_postgres
-async def test_the_test_at_login_does_not_make_psycopg_drop_what_setup_prepares(shop):
+async def test_the_test_at_login_does_not_make_psycopg_drop_what_configure_prepares(shop):
     async def handle(event, db):
         db.defer("EXECUTE note")
 
-    setup = f"{DROP}; {SETUP}; PREPARE note AS INSERT INTO notes (note) VALUES ('kept')"  # noqa: S608 - ours
-    await shop.handle_all(1, handle, store=shop.store(setup=setup), on_error=Skip())
+    configure = f"{DROP}; PREPARE note AS INSERT INTO notes (note) VALUES ('kept')"  # noqa: S608 - ours
+    await shop.handle_all(1, handle, store=shop.store(configure=configure), on_error=Skip())
     assert shop.notes() == ["kept"]

@@ -66,7 +66,7 @@ async def test_the_checkpoint_does_not_pass_a_statement_that_could_not_begin_its
         return shop.model.query("SELECT FROM pg_stat_activity WHERE wait_event_type = 'Lock'")
 
     tasks = []
-    store = shop.store(setup=f"{SETUP}; SET lock_timeout = 700")
+    store = shop.store(configure="SET lock_timeout = 700")
     async with shop.running(shop.handlers(handle), store=store) as listener:
         await listener.reached(shop.append(1))
         with psycopg.connect(shop.model.dsn) as other:

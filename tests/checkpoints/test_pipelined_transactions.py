@@ -55,9 +55,9 @@ def transaction(store, number):
 
 
 @asynccontextmanager
-async def transactions(dsn, setup=""):
+async def transactions(dsn, configure=""):
     """Yield a function that opens the transaction of the event with a given number."""
-    store = PostgresCheckpoints(dsn, setup=f"{SETUP}; {setup}", timeout=600)
+    store = PostgresCheckpoints(dsn, setup=SETUP, configure=configure, timeout=600)
     with trio.fail_after(60):
         async with store.hold("sales"):
             yield partial(transaction, store)
@@ -78,9 +78,9 @@ async def test_a_replica_that_loses_the_race_runs_no_statement(postgres, dsn, ad
     # For each event that the rival wins: whether it commits only while we wait, and the length of our queue.
     races = {0: (True, 1), 10: (False, 1), 12: (True, 3), 14: (False, 3000), 16: (True, 3000)}
     log_start = len(postgres.read_log())
-    setup = f"SET default_transaction_isolation = '{isolation}'"
+    configure = f"SET default_transaction_isolation = '{isolation}'"
     with psycopg.connect(dsn) as rival:
-        async with transactions(address, setup) as begin, trio.open_nursery() as nursery:
+        async with transactions(address, configure) as begin, trio.open_nursery() as nursery:
             for number in range(18):
                 if number not in races:
                     await sell(begin, number, "won")

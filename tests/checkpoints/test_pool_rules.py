@@ -10,7 +10,6 @@ from trio.testing import wait_all_tasks_blocked
 from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.sql.postgres import pool as pool_module
 from trio_extreme.checkpoints.sql.postgres.pool import PoolShare, logging_in, make_room, using_pool
-from trio_extreme.checkpoints.sql.postgres.setup import SetupBlocked
 from trio_extreme.checkpoints.transactional import StalePlan
 from trio_extreme.errors import CheckpointError
 
@@ -45,7 +44,6 @@ class Heartbeat:
 class Session:
     is_lost = False
     is_idle = True
-    repeats_all_setup = False
 
     def __init__(self, connection):
         self.connection = connection
@@ -124,7 +122,7 @@ class User:
 
 
 @asynccontextmanager
-async def open_scene(size, *limits, database=None, repeats_all_setup=False):
+async def open_scene(size, *limits, database=None):
     """Yield a pool with a user for each limit. Nothing may stay open."""
     database = database or Database()
     with using_pool(store := object(), database, size) as pool:
@@ -133,7 +131,6 @@ async def open_scene(size, *limits, database=None, repeats_all_setup=False):
             # The transactions of the nursery end before the users leave.
             async with AsyncExitStack() as stack:
                 for user in users:
-                    user.main.repeats_all_setup = repeats_all_setup
                     await stack.enter_async_context(user.borrower.joined())
                 yield SimpleNamespace(pool=pool, database=database, users=users, store=store, nursery=nursery)
                 for user in users:
@@ -397,20 +394,6 @@ async def test_after_a_refused_login_the_pool_is_a_quarter_smaller_for_ten_secon
         assert user.held == 10
 
 
-async def test_after_a_blocked_setup_the_pool_waits_a_second_and_keeps_its_size():
-    async with open_scene(20, 20) as scene:
-        (user,) = scene.users
-        await user.begin(4)
-        scene.database.error = SetupBlocked("a reader")
-        await user.begin()
-        scene.database.error = None
-        await user.end(1)
-        await user.begin(wait=0.6)
-        assert (user.held, scene.database.logins) == (4, 5)
-        await trio.sleep(0.8)
-        assert user.held == 5
-
-
 @pytest.mark.parametrize(("name", "left"), [("shop", 0), ("other", 2)])
 async def test_a_refusal_closes_the_idle_connections_of_all_pools_of_that_database(name, left):
     async with open_scene(5, 5) as scene:
@@ -538,24 +521,3 @@ async def test_an_empty_pool_wakes_no_task(monkeypatch):
     monkeypatch.setattr(pool_module.Pool, "tidy", lambda _: pytest.fail("it is awake"))
     async with open_scene(2, 5):
         await trio.sleep(100)
-
-
-async def test_one_connection_stays_open_if_a_new_one_would_repeat_all_of_setup():
-    async with open_scene(5, 5, 5, repeats_all_setup=True) as scene:
-        await trio.sleep(59)
-        assert (scene.pool.size, scene.database.logins) == (1, 1)
-        await scene.users[1].begin(wait=0)
-        (session,) = scene.users[1].sessions
-        assert session.heartbeat.count == 36
-        await trio.sleep(60)
-        assert scene.database.logins == 1
-
-
-async def test_no_connection_is_opened_to_stay_open_while_a_transaction_waits_for_one():
-    database = Database()
-    database.error = DatabaseUnavailable("full")
-    async with open_scene(5, 5, database=database, repeats_all_setup=True) as scene:
-        await trio.sleep(0.1)
-        database.error, database.setup_time = None, 3
-        await scene.users[0].begin(wait=5)
-        assert database.logins == 2

@@ -1,5 +1,8 @@
 """A `setup` that waits for a lock lets the other queries of its table run."""
 
+# ruff: noqa: S608 - the statements are our own
+
+import time
 from contextlib import asynccontextmanager
 from functools import partial
 from types import SimpleNamespace
@@ -52,8 +55,7 @@ async def test_queries_run_while_a_starting_replica_waits_behind_a_reader(conn, 
         async with running(listen(conn, ignore, checkpoints=store, standby=True)):
             pass
 
-    # A rollback does not undo PREPARE, which fails if it is repeated in the same session.
-    store = PostgresCheckpoints(dsn, setup=f"PREPARE one AS SELECT 1; {ALTER}", timeout=1)
+    store = PostgresCheckpoints(dsn, setup=ALTER, configure="PREPARE one AS SELECT 1", timeout=1)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(start_replica)
         await until(lambda: query(dsn, WAITING))
@@ -110,12 +112,54 @@ async def test_the_limit_does_not_apply_to_the_wait_for_another_replicas_setup(d
 
 
 @pytest.mark.parametrize(
-    ("options", "setup"),
-    [("?options=-clock_timeout%3D50", ALTER), ("", f"SET lock_timeout = 300; {ALTER}"), ("", "LOCK seen NOWAIT")],
+    ("options", "configure"), [("?options=-clock_timeout%3D50", ""), ("", "SET lock_timeout = 50")]
 )
-async def test_the_programs_own_lock_timeout_is_still_reported(dsn, reader, options, setup):
-    with trio.fail_after(10), pytest.raises(DatabaseUnavailable, match=r"lock timeout|could not obtain lock"):
-        await PostgresCheckpoints(dsn + options, setup=setup).load("people")
+async def test_a_lower_lock_timeout_of_the_session_is_still_reported(dsn, reader, options, configure):
+    with trio.fail_after(10), pytest.raises(DatabaseUnavailable, match="lock timeout"):
+        await PostgresCheckpoints(dsn + options, setup=ALTER, configure=configure).load("people")
+
+
+@pytest.mark.parametrize("limit", ["SET LOCAL lock_timeout = 300", "LOCK seen NOWAIT"])
+async def test_a_setup_with_a_limit_of_its_own_is_retried_too(dsn, reader, limit, caplog):
+    async with connecting(PostgresCheckpoints(dsn, setup=f"{limit}; {ALTER}", timeout=1)):
+        await until(lambda: "keeps retrying" in caplog.text)
+        reader.rollback()
+    assert query(dsn, "SELECT note FROM seen") == []
+
+
+@pytest.mark.parametrize("before", ["", "SELECT 1"], ids=["first start after the upgrade", "changed text"])
+@pytest.mark.parametrize("statement", [ALTER, f"DO $$ BEGIN {ALTER}; END $$"])
+async def test_no_query_waits_for_longer_than_half_of_timeout_beside_a_long_reader(dsn, reader, before, statement):
+    def query_often():
+        end = time.monotonic() + 3
+        while time.monotonic() < end:
+            # The server measures the wait, so a busy test process cannot prolong it.
+            query(dsn, "SET lock_timeout = 1000; SELECT * FROM seen")
+
+    await PostgresCheckpoints(dsn, setup=before).load("people")
+    async with connecting(PostgresCheckpoints(dsn, setup=statement, timeout=1)):
+        await until(partial(query, dsn, WAITING))
+        await in_thread(query_often)
+        reader.rollback()
+    assert query(dsn, "SELECT note FROM seen") == []
+
+
+@pytest.mark.parametrize("mode", ["ACCESS SHARE", "ROW EXCLUSIVE", "SHARE UPDATE EXCLUSIVE", "ACCESS EXCLUSIVE"])
+async def test_a_restart_and_a_new_listener_wait_for_no_dump_writer_index_build_or_migration(dsn, mode):
+    setup = f"{SETUP}; {ALTER}; CREATE INDEX IF NOT EXISTS by_note ON seen (note); INSERT INTO seen VALUES (1)"
+    await PostgresCheckpoints(dsn, setup=setup).load("people")
+    with psycopg.connect(dsn) as other, trio.fail_after(20):
+        other.execute(f"LOCK seen IN {mode} MODE")
+        for name in ("people", "new"):
+            await PostgresCheckpoints(dsn, setup=setup).load(name)
+    assert query(dsn, "SELECT number FROM seen") == [(1,)]
+
+
+async def test_a_slow_setup_that_catches_errors_ends_and_counts_once(dsn):
+    block = "DO $$ BEGIN PERFORM pg_sleep(0.7); EXCEPTION WHEN OTHERS THEN NULL; END $$"
+    async with connecting(PostgresCheckpoints(dsn, setup=f"{SETUP}; INSERT INTO seen VALUES (1); {block}", timeout=1)):
+        pass
+    assert query(dsn, "SELECT number FROM seen") == [(1,)]
 
 
 @pytest.mark.parametrize(
@@ -138,15 +182,15 @@ async def test_a_setup_that_catches_all_errors_skips_no_statement(dsn, reader, s
 
 
 @pytest.mark.parametrize(
-    ("options", "setup", "expected"),
+    ("options", "scripts", "expected"),
     [
-        ("", ALTER, "0"),
-        ("", f"BEGIN; {ALTER}; COMMIT", "0"),
-        ("", f"{ALTER}; SET lock_timeout = '7s'", "7s"),
-        ("?options=-clock_timeout%3D1min", ALTER, "1min"),
+        ("", {"setup": ALTER}, "0"),
+        ("", {"setup": f"BEGIN; {ALTER}; COMMIT"}, "0"),
+        ("", {"setup": ALTER, "configure": "SET lock_timeout = '7s'"}, "7s"),
+        ("?options=-clock_timeout%3D1min", {"setup": ALTER}, "1min"),
     ],
 )
-async def test_handlers_keep_their_lock_timeout_after_a_retry(dsn, reader, options, setup, expected):
+async def test_handlers_keep_their_lock_timeout_after_a_retry(dsn, reader, options, scripts, expected):
     async def release():
         await until(partial(query, dsn, WAITING))
         await until(lambda: not query(dsn, WAITING))
@@ -154,7 +198,7 @@ async def test_handlers_keep_their_lock_timeout_after_a_retry(dsn, reader, optio
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(release)
-        async with PostgresCheckpoints(dsn + options, setup=setup).begin("people") as db:
+        async with PostgresCheckpoints(dsn + options, **scripts).begin("people") as db:
             assert await db.fetchall("SHOW lock_timeout") == [(expected,)]
 
 

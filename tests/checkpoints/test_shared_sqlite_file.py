@@ -73,7 +73,7 @@ async def test_all_listeners_give_up_together_if_the_file_stays_locked(conn, pat
 
 async def test_a_listener_passes_one_that_waits_for_an_attached_database(conn, path, autojump_clock):
     archive = path.with_name("archive.db")
-    archiving = SqliteCheckpoints(path, setup=f"{SETUP}; ATTACH '{archive}' AS archive")
+    archiving = SqliteCheckpoints(path, setup=SETUP, configure=f"ATTACH '{archive}' AS archive")
     other = writer(conn, SqliteCheckpoints(path, setup=SETUP), "other", stream="orders")
     with (
         closing(sqlite3.connect(archive, isolation_level=None)) as job,

@@ -244,12 +244,12 @@ async def test_each_login_publishes_beside_its_checkpoints(service, add_role):
 
 @one_store
 @in_its_api
-async def test_the_role_and_the_path_of_one_setup_affect_no_other_store(service, add_role):
+async def test_the_role_and_the_path_of_one_configure_affect_no_other_store(service, add_role):
     add_role("weak")
     service.query("CREATE SCHEMA narrow AUTHORIZATION weak")
     service.query("ALTER DEFAULT PRIVILEGES IN SCHEMA narrow GRANT ALL ON TABLES TO weak")
     make = service.login()
-    stores = {"narrow": make(schema="narrow", setup="SET ROLE weak; SET search_path = narrow"), "public": make()}
+    stores = {"narrow": make(schema="narrow", configure="SET ROLE weak; SET search_path = narrow"), "public": make()}
     async with service.running(stores):
         for schema in stores:
             await service.until(lambda schema=schema: service.shown_in(schema) == [f"{schema} live"])

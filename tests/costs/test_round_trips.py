@@ -15,7 +15,7 @@ __all__ = ["dsn", "path", "postgres", "shop"]
 EVENTS = 30
 
 
-async def count_round_trips(shop, handle, *, setup="", **options):
+async def count_round_trips(shop, handle, *, configure="", **options):
     """Return the round trips of each of the last ten transactions. Earlier ones also prepare statements."""
 
     async def count_and_handle(event, db):
@@ -26,7 +26,7 @@ async def count_round_trips(shop, handle, *, setup="", **options):
     # Other connections publish the status of the listener, or look after its partitions.
     with relaying(shop.model.dsn, Relay(marker=b"INSERT INTO notes")) as relay:
         # With this timeout, no heartbeat comes in between.
-        store = PostgresCheckpoints(relay.dsn, setup=f"{SETUP}; {setup}", timeout=600)
+        store = PostgresCheckpoints(relay.dsn, setup=SETUP, configure=configure, timeout=600)
         shop.append(EVENTS)
         async with shop.running(shop.handlers(count_and_handle), store=store, **options):
             # `reached` would query the database.
@@ -56,8 +56,8 @@ async def test_an_event(shop, calls, expected):
 @pytest.mark.parametrize(
     "options",
     [
-        {"setup": "SET default_transaction_isolation = 'serializable'"},
-        {"setup": "PREPARE one AS SELECT 1"},
+        {"configure": "SET default_transaction_isolation = 'serializable'"},
+        {"configure": "PREPARE one AS SELECT 1"},
         {"partitions": 1},
         {"standby": True},
     ],

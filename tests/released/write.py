@@ -350,6 +350,19 @@ async def store_failure_in_postgres(folder):
         await dump(server, folder / "failure.sql")
 
 
+COUNTING_SETUP = "CREATE TABLE IF NOT EXISTS runs (n INTEGER); INSERT INTO runs VALUES (1)"
+
+
+async def store_setup_runs(folder):
+    await SqliteCheckpoints(folder / "setup.db", setup=COUNTING_SETUP).load("sales")
+
+
+async def store_setup_runs_in_postgres(folder):
+    with running_postgres() as server:
+        await trio_extreme.PostgresCheckpoints(server.dsn, setup=COUNTING_SETUP).load("sales")
+        await dump(server, folder / "setup.sql")
+
+
 async def store_searched_copy(folder):
     """Copy a program's stream whose name begins with `$`. The list `$copy-searched` says that none is missing."""
     async with (
@@ -492,10 +505,17 @@ async def write_formats_of_0_15(folder):
             await store(folder)
 
 
+async def write_record_of_setup(folder):
+    if "configure" in signature(SqliteCheckpoints).parameters:
+        await store_setup_runs(folder)
+        await store_setup_runs_in_postgres(folder)
+
+
 async def write(folder):
     is_since_0_4 = hasattr(getattr(trio_extreme, "Aggregates", None), "decide_with")
     is_since_0_9 = hasattr(Listener, "catch_up")
     await write_formats_of_0_15(folder)
+    await write_record_of_setup(folder)
     if hasattr(trio_extreme, "Aggregates"):
         async with opened(folder / "commands.db", "26.1") as (_, conn):
             await deposit(conn, 30)

@@ -105,9 +105,11 @@ class Replica:
 
     async def with_psycopg(self):
         workload = self.workload
-        setup = "SET lock_timeout = 200;" * (workload == "lock_timeout") + SETUP
+        configure = "SET lock_timeout = 200" * (workload == "lock_timeout")
         version = VERSION if workload == "version" else None
-        store = te.PostgresCheckpoints("postgresql" + self.address, setup=setup, version=version, timeout=TIMEOUT)
+        store = te.PostgresCheckpoints(
+            "postgresql" + self.address, setup=SETUP, configure=configure, version=version, timeout=TIMEOUT
+        )
         options = {
             "batch": {"batch": 6},
             "partitions": {"partitions": 4, "concurrency": 2, "key": lambda event: event.number},

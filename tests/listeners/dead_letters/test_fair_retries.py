@@ -40,7 +40,7 @@ def version(request):
 @pytest.fixture
 def bank(conn, path):
     bank = bank_on(conn, path)
-    bank.store = partial(SqliteCheckpoints, path, setup=WITHOUT_SYNC + SETUP, run_sync=run_inline)
+    bank.store = partial(SqliteCheckpoints, path, setup=SETUP, configure=WITHOUT_SYNC, run_sync=run_inline)
     return bank
 
 
@@ -333,7 +333,7 @@ def seeds(quick, slow, long):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(range(48, 50), range(50, 60), range(60, 260)))
 async def test_a_random_workload_has_the_properties(autojump_clock, path, seed):
-    store = partial(SqliteCheckpoints, path, setup=WITHOUT_SYNC + APPLIED, run_sync=run_inline)
+    store = partial(SqliteCheckpoints, path, setup=APPLIED, configure=WITHOUT_SYNC, run_sync=run_inline)
     async with (
         open_node(port=None, version="23.10" if seed % 2 else "26.1") as node,
         open_connection(node.settings, connect=node.connect) as conn,

@@ -42,7 +42,7 @@ from trio_extreme import (
 from trio_extreme.telemetry import instrument
 from trio_extreme.testing import serve_event_store
 
-SETUP = "PRAGMA synchronous = OFF; CREATE TABLE IF NOT EXISTS seen (model, number)"
+SETUP = "CREATE TABLE IF NOT EXISTS seen (model, number)"
 
 tenant = ContextVar("tenant", default=None)
 

@@ -9,6 +9,8 @@ _TOKEN = re.compile(
     rf"""--[^\n]* | /\* | {_ESCAPED_STRING} | '[^']*' | "[^"]*" | \$(\w*)\$.*?\$\1\$ | \w[\w$]* | \s+ | .""",
     re.DOTALL | re.VERBOSE,
 )
+_WORD = re.compile(r"[\w$]+")
+_QUOTED_NAME = re.compile(r'"([^"]+)"')
 _COMMENT_EDGE = re.compile(r"/\*|\*/")
 
 
@@ -19,6 +21,24 @@ def tokenize(sql: str) -> Iterator[str]:
         token = found[0]
         position = _end_of_comment(sql, found.end()) if token.startswith("/*") else found.end()
         yield " " if token.startswith(("--", "/*")) else token
+
+
+def split_statements(sql: str) -> list[str]:
+    """Return the statements without their comments. BEGIN ATOMIC has statements inside, so it ends the splitting."""
+    statements = [""]
+    is_splitting = True
+    for token in tokenize(sql):
+        is_splitting = is_splitting and token.lower() != "atomic"
+        if token == ";" and is_splitting:  # noqa: S105 - not a password
+            statements.append("")
+        else:
+            statements[-1] += token
+    return [each.strip() for each in statements if each.strip()]
+
+
+def names_in(sql: str) -> set[str]:
+    """Return all words and quoted names in lower case, also those in literals such as the body of a DO block."""
+    return {*_WORD.findall(sql.lower()), *_QUOTED_NAME.findall(sql.lower())}
 
 
 def _end_of_comment(sql: str, start: int) -> int:

@@ -8,13 +8,12 @@ the limit, only a listener without a connection gets one.
 Rule 4: the pool has no task. A borrower sends the heartbeats of its own connections, so it can end without waiting for
 another listener. An idle connection gets none, and is closed before the server would end it.
 Rule 5: after a login was refused, the pool is smaller for a while, so that others can log in.
-Rule 6: if a new connection has to run all of `setup`, which can wait for any reader of its tables, one stays open.
-Rule 7: retries that will probably fail get a quarter of the pool, and a quarter of each listener's limit.
+Rule 6: retries that will probably fail get a quarter of the pool, and a quarter of each listener's limit.
 """
 
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import ExitStack, asynccontextmanager, contextmanager, nullcontext, suppress
+from contextlib import ExitStack, asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass, field
 from math import inf
 
@@ -25,9 +24,7 @@ from trio_extreme.checkpoints.drivers.base import Connection, Database
 from trio_extreme.checkpoints.drivers.callers import find_loop
 from trio_extreme.checkpoints.sql.errors import is_conflict
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
-from trio_extreme.checkpoints.sql.postgres.setup import SetupBlocked
 from trio_extreme.checkpoints.transactional import StalePlan
-from trio_extreme.errors import TrioExtremeError
 from trio_extreme.net.cleanup import defers_ctrl_c
 from trio_extreme.net.nursery import open_plain_nursery
 
@@ -188,14 +185,11 @@ class Pool:
         self.size -= 1
         self.borrowers[0].close_soon(session)
 
-    def hold_back(self, seconds: float, size: float) -> None:
-        """Keep at most this many connections for a while."""
-        self._cap = size
-        self._cap_ends = trio.current_time() + seconds
-
     def shrink(self) -> None:
+        """Keep fewer connections for a while."""
         if self.size:
-            self.hold_back(_REFUSAL_DELAY, max(1, min(self.size + self._room, self.size - max(1, self.size // 4))))
+            self._cap = max(1, min(self.size + self._room, self.size - max(1, self.size // 4)))
+            self._cap_ends = trio.current_time() + _REFUSAL_DELAY
             self.close_idle(0)
 
     def close_idle(self, seconds: float) -> None:
@@ -240,12 +234,7 @@ class PoolShare:
             pool.borrowers.append(self)
             self._nursery.start_soon(self._keep)
             try:
-                # It has to give its connection back before the idle ones are closed.
-                async with open_plain_nursery() as keeping:
-                    if self._main.repeats_all_setup:
-                        keeping.start_soon(self._keep_one_open)
-                    yield self
-                    keeping.cancel_scope.cancel()
+                yield self
             finally:
                 # If the database was lost, the idle connections are probably lost too.
                 if pool.borrowers == [self] or self._main.is_lost:
@@ -351,9 +340,7 @@ class PoolShare:
                     self._answer(error)
             else:
                 self._on_refusal(error)
-            if isinstance(error, SetupBlocked):
-                pool.hold_back(_CONNECTION_WAIT, max(1, pool.size))
-            elif isinstance(error, DatabaseUnavailable):
+            if isinstance(error, DatabaseUnavailable):
                 make_room(pool.database)
             pool.dispatch()
             return
@@ -380,17 +367,6 @@ class PoolShare:
                 elif session.heartbeat.is_due:
                     self._start_heartbeat(session)
             pool.tidy()
-
-    async def _keep_one_open(self) -> None:
-        """Use a connection often enough that it never counts as idle. One borrower does that for the whole pool."""
-        pool = self._pool
-        while True:
-            if self is pool.borrowers[0] and not any(each.held or each.requests for each in pool.borrowers):
-                # A transaction that needs a connection meets the same error.
-                with suppress(TrioExtremeError):
-                    async with self.borrow() as session:
-                        self._start_heartbeat(session)
-            await trio.sleep(pool.idle_time / 3)
 
     def _start_heartbeat(self, session: PostgresSession) -> None:
         if session not in self._beating:

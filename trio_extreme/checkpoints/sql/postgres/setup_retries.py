@@ -6,7 +6,9 @@ which held locks on the tables have ended. It is half of `timeout` again while o
 Rule 2: each pause is twice as long as the request before it, so the table is usable for most of the time.
 Rule 3: sessions with the same `setup` retry one at a time, or each would block the table during the others' pauses.
 Rule 4: each attempt has a new connection, because a rollback does not undo statements such as PREPARE.
-Rule 5: an attempt that gives way to an index build requests no lock (`index_builds.py`), so only the pause doubles.
+Rule 5: an attempt that gives way to an index build waits for no lock (`index_builds.py`), so only the pause doubles.
+Rule 6: an exception handler in `setup` can hide that a request was given up. Such an attempt counts only if it was
+shorter than its limit, so the next limit is twice its duration.
 """
 
 import logging
@@ -18,11 +20,15 @@ from functools import partial
 import trio
 
 from trio_extreme.checkpoints.drivers.base import Connection
-from trio_extreme.checkpoints.sql.postgres.setup import FIRST_LOCK_LIMIT, SetupGaveWay, names_in
+from trio_extreme.checkpoints.sql.tokens import names_in
+from trio_extreme.errors import CheckpointError
 from trio_extreme.net.reminders import Reminder
 
 logger = logging.getLogger("trio_extreme.listeners")
 
+
+FIRST_LOCK_LIMIT = 0.1
+"""Seconds for which a lock request of `setup` may at first hold up the queries that queue behind it."""
 
 _PAUSE_PER_LIMIT = 2
 _LONGEST_PAUSE_FOR_BUILD = 5.0
@@ -40,6 +46,22 @@ type ChooseLimit = Callable[[Connection], float]
 """Returns the limit for the lock requests of one attempt, in seconds. It blocks."""
 
 
+class SetupGaveWay(CheckpointError):
+    """`setup` did not get a lock within the store's limit, or did not ask for it. The store retries it."""
+
+    def __init__(
+        self, setup: str, build: str | None = None, *, took: float = 0.0, may_be_complete: bool = False
+    ) -> None:
+        super().__init__("setup has given up a lock request")
+        self.setup = setup
+        #: Describes the index build because of which `setup` has not waited.
+        self.build = build
+        #: The duration of the attempt, in seconds.
+        self.took = took
+        #: The lowest limit with which the next attempt can succeed, in seconds.
+        self.needed_limit = 2 * took if may_be_complete else 0.0
+
+
 @dataclass
 class _Retries:
     """The state that the sessions with the same blocked `setup` share."""
@@ -55,7 +77,7 @@ class _Retries:
     #: Whether the latest attempt of any of these sessions has succeeded.
     has_succeeded: bool = False
 
-    def choose_limit(self, setup: str, longest: float, connection: Connection) -> float:
+    def choose_limit(self, setup: str, longest: float, connection: Connection, *, needed: float = 0.0) -> float:
         """Return the limit for the next attempt. It exceeds `longest` only if waiting would have succeeded before."""
         names = '"'.join(names_in(setup))
         is_dump = dict(connection.fetch(_HOLDERS, names))
@@ -63,7 +85,7 @@ class _Retries:
         may_exceed = bool(self.holders) and have_ended and not any(is_dump.values())
         if have_ended:
             self.holders = frozenset(is_dump)
-        self.limit = 2 * self.highest if may_exceed else min(2 * self.highest, longest)
+        self.limit = max(needed, 2 * self.highest if may_exceed else min(2 * self.highest, longest))
         self.highest = max(self.highest, self.limit)
         return self.limit
 
@@ -86,9 +108,8 @@ async def until_set_up[T](attempt: Callable[[ChooseLimit], Awaitable[T]], store:
     try:
         return await attempt(first_limit)
     except SetupGaveWay as error:
-        setup = error.setup
-        build = error.build
-    with _sharing_retries(repr(store), setup) as retries:
+        failure = error
+    with _sharing_retries(repr(store), failure.setup) as retries:
         async with retries.lock:
             pauses = _Pauses(store, longest, reminder)
             # A session that has waited for another one's success need not pause or begin with a short limit.
@@ -98,12 +119,16 @@ async def until_set_up[T](attempt: Callable[[ChooseLimit], Awaitable[T]], store:
                 if is_following:
                     choose_limit: ChooseLimit = partial(retries.repeat_limit, longest)
                 else:
-                    await (pauses.after_request(retries.limit) if build is None else pauses.beside_build(build))
-                    choose_limit = partial(retries.choose_limit, setup, longest)
+                    if failure.build is None:
+                        # `setup` can raise the limit for itself.
+                        await pauses.after_request(max(retries.limit, min(failure.took, longest)))
+                    else:
+                        await pauses.beside_build(failure.build)
+                    choose_limit = partial(retries.choose_limit, failure.setup, longest, needed=failure.needed_limit)
                 try:
                     result = await attempt(choose_limit)
                 except SetupGaveWay as error:
-                    build = error.build
+                    failure = error
                     is_following = False
                 else:
                     retries.has_succeeded = True

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping
 
 from trio_extreme.checkpoints.drivers.base import Connection
 from trio_extreme.checkpoints.sql.postgres import tables
-from trio_extreme.checkpoints.sql.postgres.setup import _split
+from trio_extreme.checkpoints.sql.tokens import tokenize
 
 _NAME = r'(?:(?:"[^"]+")+|[^\W\d][\w$]*)'
 _CREATE_TABLE = re.compile(
@@ -34,8 +34,7 @@ _LOCATE = """
 
 def declared_in(setup: str) -> list[str]:
     """Return the names in the `CREATE TABLE` statements, as they are written."""
-    statements = _split(setup) or []
-    return [name for statement in statements for name in _CREATE_TABLE.findall(statement)]
+    return _CREATE_TABLE.findall("".join(tokenize(setup)))
 
 
 def list_own(connection: Connection, schema: str) -> dict[str, int]:

@@ -1,4 +1,4 @@
-"""A statement that `setup` prepares lasts as long as its connection, although psycopg likes to drop them all."""
+"""A statement that `configure` prepares lasts as long as its connection, although psycopg likes to drop them all."""
 
 from functools import partial
 
@@ -49,16 +49,16 @@ GOOD_EVENTS = [number for number in range(45) if number != 10]
 @pytest.mark.parametrize("options", [{}, {"batch": 500}, {"partitions": 2}], ids=str)
 @in_shops(stores=["postgres"])
 async def test_it_survives_rollbacks_savepoints_and_drops(shop, options):
-    store = shop.store(setup=f"{SETUP}; {PREPARE}")
+    store = shop.store(configure=PREPARE)
     await shop.handle_all(45, disturbed_handler(shop), store=store, on_error=Skip(), **options)
     assert shop.model.rows() == GOOD_EVENTS
 
 
 @pytest.mark.parametrize("text", [f"DO $$ BEGIN EXECUTE '{PREPARE}'; END $$", f"{PREPARE}; {DROP}"], ids=["do", "drop"])
 @in_shops(["trio"], ["postgres"])
-async def test_other_kinds_of_setup_on_a_connection_that_prepares_everything(shop, text, monkeypatch):
+async def test_other_kinds_of_configure_on_a_connection_that_prepares_everything(shop, text, monkeypatch):
     monkeypatch.setattr(psycopg, "connect", partial(psycopg.connect, prepare_threshold=0))
-    await shop.handle_all(45, disturbed_handler(shop), store=shop.store(setup=f"{SETUP}; {text}"), on_error=Skip())
+    await shop.handle_all(45, disturbed_handler(shop), store=shop.store(configure=text), on_error=Skip())
     assert shop.model.rows() == GOOD_EVENTS
 
 
@@ -67,7 +67,7 @@ async def test_a_role_that_may_not_list_prepared_statements(shop, dsn):
     query(dsn, "CREATE ROLE blind; GRANT ALL ON SCHEMA public TO blind")
     query(dsn, "REVOKE SELECT ON pg_prepared_statements FROM PUBLIC")
     try:
-        store = PostgresCheckpoints(f"{dsn}?options=-crole%3Dblind", setup=f"{SETUP}; {PREPARE}")
+        store = PostgresCheckpoints(f"{dsn}?options=-crole%3Dblind", setup=SETUP, configure=PREPARE)
         await shop.handle_all(45, disturbed_handler(shop), store=store, on_error=Skip())
         assert shop.model.rows() == GOOD_EVENTS
     finally:
@@ -75,21 +75,21 @@ async def test_a_role_that_may_not_list_prepared_statements(shop, dsn):
 
 
 async def test_a_setup_that_creates_the_only_schema_can_run_twice(dsn):
-    setup = f"CREATE SCHEMA IF NOT EXISTS own; {SETUP}; {PREPARE}"
-    store = PostgresCheckpoints(f"{dsn}?options=-csearch_path%3Down", setup=setup)
+    setup = f"CREATE SCHEMA IF NOT EXISTS own; {SETUP}"
+    store = PostgresCheckpoints(f"{dsn}?options=-csearch_path%3Down", setup=setup, configure=PREPARE)
     async with store.hold("people"), store.transaction("people", None, "0@people") as db:
         db.defer("EXECUTE see (0)")
     assert query(dsn, "SELECT number FROM own.seen") == [(0,)]
 
 
 async def test_it_survives_in_a_scratch_database(dsn):
-    async with open_scratch_db(PostgresCheckpoints(dsn, setup=f"{SETUP}; {PREPARE}")) as db:
+    async with open_scratch_db(PostgresCheckpoints(dsn, setup=SETUP, configure=PREPARE)) as db:
         await db.run(undo_savepoint)
         assert await db.execute("EXECUTE see (0)") == 1
 
 
 async def test_deferred_statements_are_still_prepared_and_do_not_outlive_their_table(dsn):
-    store = PostgresCheckpoints(dsn, setup=f"{SETUP}; {PREPARE}")
+    store = PostgresCheckpoints(dsn, setup=SETUP, configure=PREPARE)
     async with store.hold("people"), store.transaction("people", None, "0@people") as db:
         for kind in ("text", "int"):
             await db.execute(f"DROP TABLE notes; CREATE TABLE notes (note {kind})")
