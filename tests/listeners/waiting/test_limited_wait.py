@@ -77,7 +77,7 @@ async def test_a_wrong_limit_is_rejected(conn, seen, within):
 
 
 async def test_a_wrong_result_is_an_error(conn, seen):
-    with pytest.raises(InvalidArgument, match="a WriteResult or a checkpoint"):
+    with pytest.raises(InvalidArgument, match="a WriteResult, a DeleteResult or a checkpoint"):
         await listen(conn, seen).has_reached("people", within=1)
 
 
