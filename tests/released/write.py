@@ -322,6 +322,52 @@ async def store_ids(folder):
             await handled_by(name, conn, folder)
 
 
+async def run_release(conn, folder, *types, prefixes=("orders",), accepts=False):
+    """Run a release of a read model, or accept its gaps. It has a function for each of these types."""
+
+    async def handle(event, db):
+        await db.execute("INSERT INTO handled VALUES ('orders', ?)", [event.type])
+
+    handlers = trio_extreme.Handlers()
+    handlers.on(*types)(handle)
+    options = {"checkpoints": SqliteCheckpoints(folder / "gaps.db", setup=SETUP), "filter": Filter.by_stream(*prefixes)}
+    if accepts:
+        await Listener(conn, ALL, handlers, **options).accept_gaps()
+    else:
+        await listen(conn, ALL, handlers, **options)
+
+
+async def store_gaps(folder):
+    """Leave a checkpoint in format 5 with an earlier filter, a full list of types, and an accepted gap."""
+    async with opened(folder / "gaps-source.db", "26.1") as (_, conn):
+        await conn.append("gifts", NewEvent("Placed"))
+        await conn.append("orders", [NewEvent("Paid"), *(NewEvent(f"Type{n}") for n in range(200)), NewEvent("Lost")])
+        await run_release(conn, folder, "Placed", prefixes=("orders", "gifts"))
+        await conn.append("orders", NewEvent("Placed"))
+        await run_release(conn, folder, "Placed")
+        await run_release(conn, folder, "Placed", "Paid", accepts=True)
+
+
+async def run_with_key(conn, dsn, key):
+    async def handle(event, db):
+        pass
+
+    listener = Listener(
+        conn, "orders", handle, checkpoints=trio_extreme.PostgresCheckpoints(dsn), partitions=2, key=key
+    )
+    with trio.fail_after(TIMEOUT):
+        async with trio_extreme.run_listeners(listener) as running:
+            await running.settle()
+
+
+async def store_key_samples(folder):
+    async with opened(folder / "keys-source.db", "26.1") as (_, conn):
+        await conn.append("orders", [NewEvent("Placed"), NewEvent("Paid")])
+        with running_postgres() as server:
+            await run_with_key(conn, server.dsn, attrgetter("type"))
+            await dump(server, folder / "keys.sql")
+
+
 async def end_with_error(store):
     """Let a listener handle one event, and fail at the next. It leaves a status row, and its store leaves a trace."""
 
@@ -511,10 +557,17 @@ async def write_record_of_setup(folder):
         await store_setup_runs_in_postgres(folder)
 
 
+async def write_format_5(folder):
+    if hasattr(Listener, "accept_gaps"):
+        await store_gaps(folder)
+        await store_key_samples(folder)
+
+
 async def write(folder):
     is_since_0_4 = hasattr(getattr(trio_extreme, "Aggregates", None), "decide_with")
     is_since_0_9 = hasattr(Listener, "catch_up")
     await write_formats_of_0_15(folder)
+    await write_format_5(folder)
     await write_record_of_setup(folder)
     if hasattr(trio_extreme, "Aggregates"):
         async with opened(folder / "commands.db", "26.1") as (_, conn):

@@ -504,6 +504,7 @@ async def test_the_guide_adds_one_model_and_rebuilds_another_while_writes_go_on(
         nursery.start_soon(write)
         async with run_listeners(shared("ab")):
             await trio.sleep(1)
+        await shared("abc").accept_gaps()
         async with run_listeners(listener := shared("abc")):
             for name in "ca":
                 await trio.sleep(1)
