@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.helpers import new_events
-from trio_extreme import ANY, END, NO_STREAM, NewEvent, messages, open_connection
+from trio_extreme import ANY, END, NO_STREAM, START, NewEvent, PersistentSettings, messages, open_connection
 from trio_extreme.wire.commands import Command
 
 
@@ -26,7 +26,12 @@ async def test_events_of_a_stream_have_their_positions_over_grpc(node, conn):
     assert (await conn.read_event("s", END)).position == wanted[2]
     async with conn.subscribe("s") as events:
         assert (await anext(events)).position == wanted[0]
-    assert (await conn.read_event("links", 0)).position == (in_log["links", 0] if node.settings.grpc else None)
+    of_link = in_log["links", 0] if node.settings.grpc else None
+    assert (await conn.read_event("links", 0)).position == of_link
+    for stream, position in ("s", wanted[0]), ("links", of_link):
+        await conn.create_persistent(stream, "group", PersistentSettings(start_from=START))
+        async with conn.subscribe_persistent(stream, "group") as events:
+            assert (await anext(events)).position == position
 
 
 @pytest.mark.parametrize("version", ["23.10"])

@@ -24,6 +24,7 @@ from pydantic import (
     RootModel,
     SecretStr,
     Tag,
+    TypeAdapter,
     ValidationError,
     WrapValidator,
     create_model,
@@ -32,6 +33,7 @@ from pydantic import (
 )
 from pydantic_core import PydanticCustomError
 
+from tests.documents.upgrade_steps import code_in_step
 from trio_extreme import (
     Aggregates,
     EventTypes,
@@ -300,7 +302,8 @@ def test_what_a_class_leaves_out_on_purpose_is_stored_by_the_upgrade_step():
     body = CardAdded(number="0000000000001234", pin="1234", user=StoredUser(name="ana", password_hash="hash"))
     with pytest.raises(InvalidArgument, match=r"CardAdded\.number comes back as another value.*NewEvent\.json"):
         NewEvent.of(body)
-    event = NewEvent.json("CardAdded", body.model_dump(mode="json"))
+    (step,) = [code for code in code_in_step("You pass a body to `NewEvent.of`") if code.startswith("NewEvent.json(")]
+    event = eval(step, {"NewEvent": NewEvent, "TypeAdapter": TypeAdapter, "body": body})  # noqa: S307 - the changelog's
     assert event.type == "CardAdded"
     assert event.data == b'{"number":"************1234","pin":"**********","user":{"name":"ana"}}'
 

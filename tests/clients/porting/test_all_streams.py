@@ -6,7 +6,7 @@ from itertools import product
 import pytest
 
 from tests.clients.porting.guide import PAGE, find_row, old_filter
-from tests.clients.porting.outcomes import PATIENCE, label, labels, position_of, take, types, up_to_last
+from tests.clients.porting.outcomes import PATIENCE, labels, position_of, take, types, up_to_last
 from trio_extreme import END, Filter, InvalidArgument, blocking
 
 pytestmark = pytest.mark.slow
@@ -93,14 +93,14 @@ def test_the_last_position(official, conn):
 
 
 def test_the_position_of_an_event_from_a_stream(official, conn):
-    row = find_row("commit_position")
     official.create_subscription_to_stream("group", "order-1")
-    positions = {label(event): event.position for event in row.remedy(conn=conn)}
     (theirs,) = official.get_stream("order-1", limit=1)
-    for event in *conn.read_stream("order-1", count=1), *take(conn.subscribe("order-1"), 1):
-        assert event.position == position_of(theirs.commit_position)
-    for event in take(conn.subscribe_persistent("order-1", "group"), 1):
-        row.check(theirs=position_of(theirs.commit_position), ours=event.position, remedied=positions[label(event)])
+    ours = [
+        *conn.read_stream("order-1", count=1),
+        *take(conn.subscribe("order-1"), 1),
+        *take(conn.subscribe_persistent("order-1", "group"), 1),
+    ]
+    assert [event.position for event in ours] == [position_of(theirs.commit_position)] * 3
 
 
 @pytest.mark.parametrize("version", ["26.1"])
