@@ -27,9 +27,9 @@ LOG_LINE_PREFIX = "%m [%p] <%a> "
 TERMINATION = re.compile(r"\[(\d+)\] <(.*)> FATAL: +terminating connection due to (.*)")
 
 
-def remove_ids(db, schemas):
-    """Follow the changelog's step for going back to 0.14."""
-    (statement,) = [code for code in code_in_step("You go back to 0.14") if "regexp_replace" in code]
+def remove_records(db, schemas):
+    """Follow the changelog's step for going back to 0.15."""
+    (statement,) = [code for code in code_in_step("You go back to 0.15") if "split_part" in code]
     for schema in schemas:
         with db.transaction():
             db.execute(f"SET LOCAL search_path = {schema}")
@@ -105,9 +105,9 @@ class Deployment:
             await replica.process.wait()
         self.running.remove(replica)
 
-    def remove_ids(self, *schemas):
+    def remove_records(self, *schemas):
         assert self.running == []
-        remove_ids(self.db, schemas)
+        remove_records(self.db, schemas)
 
     @contextmanager
     def frozen(self, replica):

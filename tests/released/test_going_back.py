@@ -1,4 +1,4 @@
-"""Follows the changelog's step for going back to 0.14, which then continues from each checkpoint of today's package."""
+"""Follows the changelog's steps for going back to 0.15 and 0.14, which then continue from today's checkpoints."""
 
 import json
 import subprocess
@@ -43,11 +43,24 @@ print(json.dumps(handled))
 """
 
 
+@pytest.fixture(scope="module", params=["0.14.0", "0.15.0"])
+def release(request):
+    return request.param
+
+
 @pytest.fixture(scope="module")
-def old_package(tmp_path_factory):
+def old_package(release, tmp_path_factory):
     folder = tmp_path_factory.mktemp("release")
-    extract("0.14.0", ["trio_extreme"], folder)
+    extract(release, ["trio_extreme"], folder)
     return folder
+
+
+def remove_records(kind, place):
+    step = code_in_step("You go back to 0.15")
+    if kind == "SqliteCheckpoints":
+        SqliteModel(place).query(*[code for code in step if "instr" in code])
+    elif kind == "PostgresCheckpoints":
+        query(place, *[code for code in step if "split_part" in code])
 
 
 def remove_ids(kind, place):
@@ -72,7 +85,7 @@ def load_texts(kind, place):
 @pytest.mark.parametrize(
     "kind", ["FileCheckpoints", "SqliteCheckpoints", pytest.param("PostgresCheckpoints", marks=pytest.mark.postgres)]
 )
-def test_each_release_continues_where_the_other_has_stopped(kind, old_package, tmp_path, request):
+def test_each_release_continues_where_the_other_has_stopped(kind, release, old_package, tmp_path, request):
     def place_order_and_run(package, number):
         conn.append("a;b=c", NewEvent("Placed"))
         conn.append("links", NewEvent("$>", b"%d@a;b=c" % number, b'{"$v":"12:-1:1:4"}'))
@@ -87,8 +100,12 @@ def test_each_release_continues_where_the_other_has_stopped(kind, old_package, t
         mark = load_texts(kind, place)[3][-9:]
         place_order_and_run(ROOT, 1)
         assert all(text.count("-") >= 4 for text in load_texts(kind, place))
+        assert (";format=5" in load_texts(kind, place)[3]) == (kind != "FileCheckpoints")
         for _ in range(2):
-            remove_ids(kind, place)
-        texts = load_texts(kind, place)
-        assert (texts[:2], texts[3].partition("@")[2]) == (["1@a;b=c", "1@links"], f"$all{mark}")
+            remove_records(kind, place)
+        if release == "0.14.0":
+            for _ in range(2):
+                remove_ids(kind, place)
+            texts = load_texts(kind, place)
+            assert (texts[:2], texts[3].partition("@")[2]) == (["1@a;b=c", "1@links"], f"$all{mark}")
         place_order_and_run(old_package, 2)

@@ -1,6 +1,6 @@
 """Replicas of the previous release and of today's package share a database, and apply each event exactly once.
 
-Neither release may end a session of a healthy replica. 0.14 cannot read today's checkpoints, so the deploys follow the
+Neither release may end a session of a healthy replica. 0.15 cannot read today's checkpoints, so the deploys follow the
 steps of the changelog, and only replicas of today's package handle events side by side.
 """
 
@@ -155,7 +155,7 @@ async def test_deploys_and_rollbacks_during_writes(service, has_partitions):
 
         stream = await leave_dead_letters(service, new)
         await service.kill(new)
-        service.remove_ids(new.schema)
+        service.remove_records(new.schema)
         old = await service.start(OLD, version="1")
         await expect_takeover(service, old, stream)
 

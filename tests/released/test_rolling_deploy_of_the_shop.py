@@ -1,25 +1,22 @@
-"""Two replicas of examples/shop go from 0.14.0 to today's package and back, by the steps of the changelog.
+"""Two replicas of examples/shop go from 0.15.0 to today's package and back, by the steps of the changelog.
 
-The servers, the clients and the checks are those of the drill. Old replicas run the shop and the package of 0.14.0.
+The servers, the clients and the checks are those of the drill. Old replicas run the shop and the package of 0.15.0.
 """
 
 # ruff: noqa: S608 - all SQL is the test's own
 
 import compileall
-import re
-import shlex
 from collections import Counter
 from uuid import uuid4
 
 import psycopg
 import pytest
 
-from tests.documents.upgrade_steps import code_in_step
 from tests.examples.drill.clients import STALE
 from tests.examples.drill.servers import wait_until
 from tests.examples.drill.test_drill import SECOND_VERSION, Drill, run_drill
 from tests.examples.shop import read_shop
-from tests.released.deployment import remove_ids
+from tests.released.deployment import remove_records
 from tests.released.programs import extract
 from tests.support.postgres import query
 from tests.support.systems import needs_signals
@@ -29,7 +26,6 @@ pytestmark = [pytest.mark.long, pytest.mark.postgres, needs_signals]
 
 LISTENERS = {"reports", "mailer"}
 SCHEMAS = "SELECT schemaname FROM pg_tables WHERE tablename = 'trio_extreme_checkpoints'"
-EVENT_ID = re.compile(r"=[-0-9a-f]{36}")
 END_ONE_ACTIVE_SESSION = """
     SELECT pg_terminate_backend(min(pid)) FROM pg_locks
     WHERE locktype = 'advisory' AND mode = 'ExclusiveLock' AND granted
@@ -43,7 +39,7 @@ def active_in(replica):
 
 
 class Upgrade(Drill):
-    """Its first release is that of 0.14.0."""
+    """Its first release is that of 0.15.0."""
 
     def __init__(self, stack, folder):
         super().__init__(stack, folder)
@@ -54,7 +50,7 @@ class Upgrade(Drill):
         # Python looks in the current folder first, so the release finds this package.
         release = self._shop.folder / name
         release.mkdir()
-        extract("0.14.0", ["trio_extreme", "examples/shop"], release)
+        extract("0.15.0", ["trio_extreme", "examples/shop"], release)
         compileall.compile_dir(release / "trio_extreme", quiet=2)
         return self._shop.prepare(name, *changes, files=read_shop(release))
 
@@ -70,17 +66,9 @@ class Upgrade(Drill):
             self._write_as_another_service()
             wait_until(lambda: len(active_in(active)) == 1 and active.is_ready(), "the loss of that listener")
 
-    def check_before_the_deploy(self):
-        shop = self._shop
-        (command,) = [code for code in code_in_step("whose types are not in") if code.startswith("trio-extreme read")]
-        words = shlex.split(command.partition("|")[0].replace("$ce-order", "$all"))[1:]
-        assert set(shop.as_service(*words, "--filter-streams", "orders-").split()) == {"OrderPlaced"}
-        # Today's shop passes `strict=False` for these.
-        assert "InvoiceSent" in shop.as_service(*words).split()
-        start_from = re.search(r"start_from\W+(\w+)", shop.as_service("group", "info", "$all", "warehouse"))
-        assert start_from[1] != "end"
-        shop.provision(self._new)
-        shop.run_release_step(self._new)
+    def prepare_the_deploy(self):
+        self._shop.provision(self._new)
+        self._shop.run_release_step(self._new)
 
     def replace_one_replica(self):
         """A successor that started earlier could take a listener, and the other old replica would then exit."""
@@ -95,12 +83,11 @@ class Upgrade(Drill):
         shop = self._shop
         old, new = shop.replicas
         assert (active_in(old), active_in(new)) == (LISTENERS, set())
-        assert self._schemas_with_ids() == set()
+        assert self._schemas_with_records() == set()
         shop.add_replica(self._new)
         shop.stop_replica(old)
 
-    def repair(self):
-        """After the upgrade, the changelog asks for a new version of each read model."""
+    def deploy_a_new_version(self):
         self._write_as_another_service()
         self.deploy()
 
@@ -110,10 +97,10 @@ class Upgrade(Drill):
         for replica in shop.replicas:
             shop.stop_replica(replica)
         self._write_as_another_service()
-        schemas = self._schemas_with_ids()
-        assert schemas == {"public", "reports_v20270104_0930", "reports_v20270105_0900"}
+        schemas = self._schemas_with_records()
+        assert schemas == {"reports_v20270104_0930", "reports_v20270105_0900"}
         with psycopg.connect(shop.dsn, autocommit=True) as db:
-            remove_ids(db, schemas)
+            remove_records(db, schemas)
         shop.provision(self._first)
         shop.run_release_step(self._first)
         for _ in range(2):
@@ -121,7 +108,7 @@ class Upgrade(Drill):
 
     def check_data(self):
         self._compare_with_events(self._other_orders, self._prepare("old-second", *SECOND_VERSION))
-        assert self._schemas_with_ids() == set()
+        assert self._schemas_with_records() == set()
         assert self._have_dead_letters() == [False, False]
         assert self._count_parked() == 0
         repeats = {path: keys.total() - len(keys) for path, keys in self._shop.partners.received.items()}
@@ -137,13 +124,13 @@ class Upgrade(Drill):
             conn.append("salty", [NewEvent("$>", f"{number}@{stream}".encode()) for number in range(20)])
         self._other_orders["salt"] += 20
 
-    def _schemas_with_ids(self):
+    def _schemas_with_records(self):
         dsn = self._shop.dsn
         return {
             schema
             for (schema,) in query(dsn, SCHEMAS)
             for (text,) in query(dsn, f"SELECT checkpoint FROM {schema}.trio_extreme_checkpoints")
-            if EVENT_ID.search(text)
+            if ";format=5" in text
         }
 
 
@@ -151,10 +138,10 @@ class Upgrade(Drill):
 STEPS = [
     (Upgrade.start, set(), False),
     (Upgrade.split_listeners, set(), True),
-    (Upgrade.check_before_the_deploy, set(), False),
+    (Upgrade.prepare_the_deploy, set(), False),
     (Upgrade.replace_one_replica, set(), False),
     (Upgrade.replace_the_active_replica, set(), False),
-    (Upgrade.repair, {STALE}, False),
+    (Upgrade.deploy_a_new_version, {STALE}, False),
     (Upgrade.go_back, set(), False),
 ]
 

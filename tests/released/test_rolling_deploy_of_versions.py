@@ -1,6 +1,6 @@
 """Replicas of the previous release and of today's package run twenty read models, each with a version of its own.
 
-Half of them have partitions. The command line of each release must see the replicas of both. 0.14 cannot
+Half of them have partitions. The command line of each release must see the replicas of both. 0.15 cannot
 read today's checkpoints, so each release stops before the other starts.
 """
 
@@ -88,7 +88,7 @@ async def test_both_releases_publish_their_statuses_through_a_deploy_and_a_rollb
         await service.stop(active)
         assert are_published(service)
         if release == OLD:
-            service.remove_ids(*SCHEMAS)
+            service.remove_records(*SCHEMAS)
         active = await start(service, release)
         await write_until_applied(service, active, LISTENERS)
         second = await start(service, release)
