@@ -106,6 +106,20 @@ async def test_a_call_that_begins_after_a_hard_delete_notices_it(node, conn):
     assert results[-1] is StreamDeleted
 
 
+async def test_a_call_that_begins_after_the_shared_read_makes_its_own(node, conn):
+    """Unlike the node, servers can accept the metadata of a hard-deleted stream, so only a read notices that."""
+
+    async def set_and_tell_time():
+        await conn.set_metadata("s", StreamMetadata(max_count=1))
+        return trio.current_time()
+
+    node.faults.delay(ROUND_TRIP)
+    *_, first, second, late = await together(
+        *[set_and_tell_time] * 20, partial(later, 5 * ROUND_TRIP, set_and_tell_time)
+    )
+    assert [second - first, late - second] == pytest.approx([ROUND_TRIP, 2 * ROUND_TRIP], rel=0.2)
+
+
 async def test_a_soft_delete_between_the_calls_keeps_its_events_hidden(node, conn):
     await conn.append("s", new_events(3))
     node.faults.delay(ROUND_TRIP)

@@ -25,7 +25,7 @@ def is_identical(written: Any, read: Any) -> bool:
 
     Most bodies do, and this is many times faster than `Comparison`, which decides about the others.
     """
-    kind = type(written)
+    kind: type = type(written)
     if kind is not type(read):
         return False
     if kind is list or kind is tuple:
