@@ -537,6 +537,30 @@ async def test_an_idle_partition_knows_the_events_that_it_has_passed(servers, re
         await partitioned(model.insert).run()
 
 
+@only_partitions
+@pytest.mark.parametrize("own", [(1, 4), (4,)], ids=["with an event", "before the first event"])
+async def test_a_row_before_its_next_event_knows_the_events_that_it_has_passed(servers, model, own):
+    async def handle(event, db):
+        if event.number != 1:
+            await trio.sleep_forever()
+        await model.insert(event, db)
+
+    def partitioned(handle):
+        return listen(servers.conn, handle, checkpoints=model.store(), partitions=2, key=lambda each: keys[each.id])
+
+    # The other partition hangs at event 0. This one passes events 2 and 3, and owns the new events with those numbers.
+    await servers.conn.append("people", new_events(1))
+    keys = defaultdict(int, {each.id: int(each.number not in own) async for each in servers.conn.read_stream("people")})
+    async with trio.open_nursery() as nursery:
+        await nursery.start(partitioned(handle).run)
+        await trio.sleep(4)
+        nursery.cancel_scope.cancel()
+    await servers.overwrite()
+    await servers.restore()
+    with pytest.raises(CheckpointError, match="another event at 3"), trio.fail_after(10):
+        await partitioned(model.insert).run()
+
+
 # --- an index accepts any position
 
 

@@ -4,6 +4,8 @@ A partition that changes its owner continues from its row, and the stream may ha
 Only a replica that has read those events can tell that they were not this partition's.
 """
 
+from trio_extreme.reading.witnesses import Witness
+
 _REMEMBERED = 1_000_000
 """The number of events. Each takes one byte."""
 
@@ -12,19 +14,24 @@ class RecentEvents:
     """The partitions of consecutive events in one layout, as one server has sent them."""
 
     def __init__(self) -> None:
+        #: The last of these events.
+        self.last: Witness | None = None
         self._partitions = bytearray()
         self._first = 0
         self._server: int | None = None
 
-    def add(self, first: int, partitions: bytes, server: int) -> None:
-        """Note the partitions of consecutive events, from the event number `first` on."""
+    def add(self, partitions: bytes, last: Witness, server: int) -> None:
+        """Note the partitions of consecutive events that end with `last`."""
+        first = last.checkpoint + 1 - len(partitions)
         known = self._first + len(self._partitions) - first
         if known < 0 or server != self._server:
             self._partitions = bytearray(partitions)
             self._first = first
             self._server = server
-        else:
+            self.last = last
+        elif known < len(partitions):
             self._partitions += partitions[known:]
+            self.last = last
         if (surplus := len(self._partitions) - _REMEMBERED) > 0:
             del self._partitions[:surplus]
             self._first += surplus

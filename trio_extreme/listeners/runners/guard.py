@@ -7,12 +7,13 @@ checked for another log by then. The guard checks for the reset of a projection,
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from trio_extreme.checkpoints.witnesses import Known, Witness
+from trio_extreme.checkpoints.witnesses import Known
 from trio_extreme.listeners.diagnostics.hidden_events import refuse_gap
 from trio_extreme.listeners.diagnostics.projection_resets import ResetWatch
 from trio_extreme.listeners.sources.source import Source
 from trio_extreme.model.notices import Notice
 from trio_extreme.reading.catch_up import CatchUpSubscription
+from trio_extreme.reading.witnesses import Witness
 
 
 class Guard:
@@ -33,6 +34,11 @@ class Guard:
     def origin(self) -> str:
         """The origin of the admitted events, or an empty text."""
         return self._resets.origin or ""
+
+    def expect(self, witness: Witness) -> None:
+        """Require the log to have an event that an earlier subscription has received. Call this before `receive`."""
+        if self.witness is None or self.witness.checkpoint < witness.checkpoint:
+            self.witness = self._log.witness = witness
 
     async def receive(self, events: CatchUpSubscription[Any]) -> Sequence[Any]:
         """Return the next events or notice. Pass them to `admit`."""
