@@ -13,11 +13,13 @@ from tests.cli.shell import InThread
 from tests.support.apis import each_api
 from tests.support.helpers import new_events
 from trio_extreme import (
+    ALL,
     END,
     START,
     CheckpointError,
     DeadLetter,
     FileCheckpoints,
+    Filter,
     InvalidArgument,
     MemoryCheckpoints,
     NewEvent,
@@ -84,7 +86,9 @@ class Service:
 
     def listener(self, name, handle=None, **options):
         options = {"checkpoints": self.model.store(), **self.options, **options}
-        return self.face.module.Listener(self.conn, "people", handle or self.inserting("seen"), name=name, **options)
+        return self.face.module.Listener(
+            self.conn, options.pop("stream", "people"), handle or self.inserting("seen"), name=name, **options
+        )
 
     async def append(self, events):
         await self.face.do(self.conn.append("people", events))
@@ -387,6 +391,52 @@ def test_a_mailer_leaves_a_version_as_the_upgrade_step_says(play):
         service.command("move mailer public --yes", path="?options=-csearch_path%3Dsales_v1")
         await service.deploy("mailer", service.mailing(), start=END)
         assert service.sent == [5, 6]
+
+
+# --- listeners without a name
+
+
+def for_streams(prefix, **options):
+    return {"stream": ALL, "filter": Filter.by_stream(prefix), "standby": True, **options}
+
+
+@pytest.mark.parametrize("start", [None, END])
+def test_a_second_service_without_a_name_stops_until_it_has_one(face, play, start):
+    @play
+    async def _(service):
+        service.create("bills")
+        first = service.listener(None, service.mailing(), **for_streams("people", start=start))
+        second = {"handle": service.inserting("bills"), **for_streams("bill-", start=start)}
+        async with face.block(face.module.run_listeners(first)):
+            await face.do(first.catch_up())
+            await service.refused("give this one a name= of its own", None, **second)
+            async with face.block(face.module.run_listeners(named := service.listener("bills", **second))):
+                await face.do(named.reached(await face.do(service.conn.append("bill-1", new_events(2)))))
+        assert service.rows("bills") == [0, 1]
+
+
+@only("sqlite")
+def test_a_standby_notices_the_other_service_after_both_have_started(face, play):
+    @play
+    async def _(service):
+        first = service.listener(None, service.mailing(), paused=True, **for_streams("people"))
+        second = service.listener(None, service.mailing(), **for_streams("bill-"))
+        async with face.block(face.module.run_listeners(first)):
+            with pytest.raises(CheckpointError, match="give this one a name= of its own"):  # noqa: PT012 - its block
+                async with face.block(face.module.run_listeners(second)) as running:
+                    first.resume()
+                    await face.do(running.wait())
+
+
+@only("sqlite")
+def test_a_listener_without_a_name_can_change_its_filter(play):
+    @play
+    async def _(service):
+        for prefix in "people", "peo", "people":
+            await service.deploy(None, service.mailing(), **for_streams(prefix))
+        await service.refused(r"pass name='\$all'", None, service.mailing(), **for_streams("bill-"))
+        await service.deploy("$all", service.mailing(), **for_streams("bill-"))
+        assert service.sent == SIX
 
 
 # --- stores without tables

@@ -6,6 +6,7 @@ Rule 1: the checkpoint lists the types that it has passed. The server hides what
 change of the filter, the log is searched.
 Rule 2: a process searches each part of the log once. A takeover searches only what the old replica has passed since.
 Rule 3: a listener with `start=END` has declared that it needs no old events, so it records nothing.
+Without a name, it still records its filter, for `check_owner`.
 Rule 4: `accept_gaps` holds for one release, until that release moves the checkpoint. An old replica keeps it stored.
 """
 
@@ -24,7 +25,14 @@ from trio_extreme.checkpoints.texts import filter_mark
 from trio_extreme.checkpoints.witnesses import Known, Witness
 from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.failures.retry_logging import Outage
-from trio_extreme.listeners.gaps.filters import filters_of, has_passed, includes, keep_needed, without_passed_prefixes
+from trio_extreme.listeners.gaps.filters import (
+    are_disjoint,
+    filters_of,
+    has_passed,
+    includes,
+    keep_needed,
+    without_passed_prefixes,
+)
 from trio_extreme.listeners.gaps.functions import Functions
 from trio_extreme.listeners.sources.patch_events import PatchEvents
 from trio_extreme.listeners.sources.source import Source
@@ -82,7 +90,7 @@ class GapCheck:
         self.functions = Functions(handle if self.is_on else None)
         self.source = source
         #: The coverage of a checkpoint that has passed no event.
-        self.empty = Coverage(filter_mark(source.filter), source.filter if self.is_on else None)
+        self.empty = Coverage(filter_mark(source.filter), source.filter if self.is_on or not source.is_named else None)
         self._name = name
         self._store = store
         self._searches: dict[tuple[object, ...], _Search] = {}
@@ -90,6 +98,8 @@ class GapCheck:
     async def check(self, rows: Mapping[int, Row], waits: Waits, division: Division) -> dict[int, Coverage]:
         """Return the coverage with which this release continues each row. Raises `CheckpointError` for a gap."""
         await trio.lowlevel.checkpoint_if_cancelled()
+        for row in rows.values():
+            self.check_owner(row.coverage)
         if not self.is_on:
             return {number: replace(self.empty, key=row.coverage.key) for number, row in rows.items()}
         release = self._digest_release()
@@ -102,6 +112,17 @@ class GapCheck:
             with waits.of(_SEARCHING):
                 await self._search(rows, due, division, waits.who)
         return {number: self._adopt(row, searches.get(number)) for number, row in rows.items()}
+
+    def check_owner(self, coverage: Coverage) -> None:
+        """Raise `CheckpointError` if a listener without a name has found the checkpoint of another service."""
+        source = self.source
+        if not source.is_named and are_disjoint(coverage.filter, source.filter):
+            raise CheckpointError(
+                f"listener {self._name!r} has no name=, and that checkpoint of {self._store} was stored with "
+                f"{coverage.filter}, which has no event in common with {source.filter}. If it belongs to another "
+                "listener, the two would count as replicas: give this one a name= of its own. If you have changed the "
+                f"filter of this listener, pass name={self._name!r}"
+            )
 
     def accept(self, rows: Sequence[Row]) -> list[Coverage]:
         """Return the coverages with which this release starts, whatever the old replicas pass until then."""

@@ -25,6 +25,16 @@ def includes(wide: Filter | None, narrow: Filter | None) -> bool:
     return all(prefix.startswith(wide.prefixes) for prefix in narrow.prefixes)
 
 
+def are_disjoint(one: Filter | None, other: Filter | None) -> bool:
+    """Return whether two filters certainly select no event in common."""
+    if one is None or other is None or one.by != other.by or not (one.prefixes and other.prefixes):
+        return False
+    if index_named_by(one) or index_named_by(other):
+        return False
+    pairs = (one, other), (other, one)
+    return not any(prefix.startswith(wide.prefixes) for wide, narrow in pairs for prefix in narrow.prefixes)
+
+
 def without_passed_prefixes(filter: Filter | None, passed: Iterable[Filter | None]) -> Filter | None:
     """Return a filter for at least those of its events that any of the `passed` filters leaves out."""
     if filter is None:
