@@ -24,7 +24,6 @@ from examples.django_shop.management.commands.count_sales import make_listener
 from trio_extreme import blocking
 
 listener = make_listener(conn)
-{before}
 with blocking.run_listeners(listener):
     listener.catch_up()
 """
@@ -35,13 +34,13 @@ def version():
     return "26.1"
 
 
-def test_after_djangos_flush_a_read_model_lacks_the_old_events_until_a_rebuild(tmp_path, event_store_server):
+def test_after_djangos_flush_the_read_model_of_the_example_is_built_again(tmp_path, event_store_server):
     def django(*arguments):
         with running(tmp_path, variables, "django", *arguments) as command:
             assert command.process.wait(TIMEOUT) == 0, command.log
 
-    def items_after_catching_up(before=""):
-        django("shell", "-c", CATCH_UP.format(before=before))
+    def items_after_catching_up():
+        django("shell", "-c", CATCH_UP)
         return SqliteModel(tmp_path / "shop.db").query("SELECT item, many FROM django_shop_sales ORDER BY item")
 
     url = url_of(event_store_server)
@@ -54,9 +53,7 @@ def test_after_djangos_flush_a_read_model_lacks_the_old_events_until_a_rebuild(t
         assert items_after_catching_up() == [("milk", 1)]
         django("flush", "--no-input")
         conn.append("orders", NewEvent.json("OrderPlaced", {"item": "tea"}))
-    assert items_after_catching_up() == [("tea", 1)]
-    rebuild = "listener.rebuild(lambda db: db.cursor().execute('DELETE FROM django_shop_sales'))"
-    assert items_after_catching_up(rebuild) == [("milk", 1), ("tea", 1)]
+    assert items_after_catching_up() == [("milk", 1), ("tea", 1)]
 
 
 @pytest.mark.postgres

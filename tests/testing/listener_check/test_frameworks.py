@@ -77,7 +77,7 @@ from urllib.parse import urlsplit
 url = urlsplit(os.environ["DSN"])
 server = {"NAME": url.path[1:], "HOST": url.hostname, "PORT": url.port, "USER": url.username, "PASSWORD": url.password}
 DATABASES = {"default": {"ENGINE": "django.db.backends." + (url.scheme or "sqlite3"), **server}}
-INSTALLED_APPS = ["shop"]
+INSTALLED_APPS = ["shop", "trio_extreme.django"]
 """
 
 MODELS = """
