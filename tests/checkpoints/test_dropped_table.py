@@ -62,6 +62,41 @@ async def test_the_next_start_with_partitions_is_rejected(shop):
     await check_refusal_and_remedies(shop, partitions=2)
 
 
+@in_shops(stores=["postgres"])
+@pytest.mark.parametrize("partitions", [None, 2])
+async def test_a_table_in_a_schema_of_its_own_is_missed(shop, partitions):
+    async def handle(event, db):
+        db.defer(shop.insert, [event.number])
+
+    async def handle_one(**options):
+        store = PostgresCheckpoints(shop.model.dsn, schema="listeners", **options)
+        await shop.handle_all(1, handle, store=store, partitions=partitions)
+
+    shop.model.query(SETUP)
+    await handle_one()
+    shop.model.query(f"DROP TABLE listeners.{TABLE}")
+    with pytest.raises(CheckpointError, match=f"{TABLE} was dropped"):
+        await handle_one()
+    assert shop.model.rows() == [0]
+    # This read model is in that schema, and was dropped with the checkpoints.
+    await handle_one(setup=SETUP)
+    assert shop.model.query("SELECT count(*) FROM listeners.seen") == [(3,)]
+
+
+@in_shops()
+async def test_a_database_that_was_emptied_and_migrated_again_is_accepted(shop):
+    async def handle(event, db):
+        db.defer(shop.insert, [event.number])
+
+    await shop.handle_all(1, handle)
+    for table in TABLE, "seen":
+        shop.model.query(f"DROP TABLE {table}")
+    shop.model.query(SETUP)
+    shop.model.query("CREATE TABLE alembic_version AS SELECT 'a1b2c3' AS version_num")
+    await shop.handle_all(1, handle)
+    assert shop.model.rows() == [0, 1]
+
+
 @in_shops(["trio"])
 async def test_a_test_that_drops_all_its_tables_starts_again(shop):
     async def handle(event, db):
