@@ -25,9 +25,11 @@ def is_identical(written: Any, read: Any) -> bool:
 
     Most bodies do, and this is many times faster than `Comparison`, which decides about the others.
     """
-    kind: type = type(written)
-    if kind is not type(read):
+    if type(written) is not type(read):
         return False
+    kind: Any = type(written)
+    ours: Sequence[Any]
+    theirs: Sequence[Any]
     if kind is list or kind is tuple:
         ours, theirs = written, read
     elif kind is dict:
