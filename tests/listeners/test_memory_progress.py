@@ -8,7 +8,7 @@ import pytest
 from tests.support.helpers import new_events
 from tests.support.listening import listen, running
 from trio_extreme import STOP, Event, Listener, MemoryCheckpoints
-from trio_extreme.checkpoints.witnesses import Witness
+from trio_extreme.reading.witnesses import Witness
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 

@@ -16,8 +16,6 @@ from trio_extreme.checkpoints.coverage import split_record
 from trio_extreme.model.values import Position
 from trio_extreme.reading.witnesses import Witness
 
-__all__ = ["Witness"]
-
 _WITNESS = re.compile(
     r";(?:(?P<number>[0-9]{1,19})(?:/(?P<origin>-?[0-9]+:-?[0-9]+))?|C:(?P<commit>[0-9]{1,18})/P:(?P<prepare>[0-9]{1,18}))"
     r"=(?P<id>[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})(?=(?:#[0-9a-f]{8})?\Z)"

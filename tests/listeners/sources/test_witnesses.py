@@ -8,7 +8,8 @@ from tests.support.helpers import new_events
 from tests.support.listening import listen, run_for
 from trio_extreme import ALL, Position
 from trio_extreme.checkpoints.texts import from_text, split_mark
-from trio_extreme.checkpoints.witnesses import Witness, split_witness
+from trio_extreme.checkpoints.witnesses import split_witness
+from trio_extreme.reading.witnesses import Witness
 
 ID = UUID("0b9f6c3e-5d0c-4a5e-9c57-1f3a2b7c8d90")
 

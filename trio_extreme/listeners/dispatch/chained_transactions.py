@@ -15,7 +15,6 @@ from typing import Protocol, cast
 from trio_extreme.checkpoints.drivers.callers import Caller
 from trio_extreme.checkpoints.sql.loan import Borrower
 from trio_extreme.checkpoints.sql.session import SqlTransaction, session_in
-from trio_extreme.checkpoints.witnesses import Witness
 from trio_extreme.listeners.caller_thread import Visit
 from trio_extreme.listeners.delivery import CheckpointedHandler
 from trio_extreme.listeners.dispatch.options import ListenerOptions, PlainOptions
@@ -23,6 +22,7 @@ from trio_extreme.listeners.failures.retry_skip_park import Attempt
 from trio_extreme.listeners.handlers import STOP, call_handler
 from trio_extreme.listeners.transactions import Chain, TransactionalProgress
 from trio_extreme.model.events import Event
+from trio_extreme.reading.witnesses import Witness
 
 _Handle = Callable[..., Awaitable[object]]
 

@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from math import inf
 
 from trio_extreme.checkpoints.memory import MemoryCheckpoints
-from trio_extreme.checkpoints.witnesses import Witness
 from trio_extreme.listeners.progress import Progress
+from trio_extreme.reading.witnesses import Witness
 
 
 def is_plain_memory(store: object) -> bool:

@@ -22,7 +22,7 @@ import trio
 
 from trio_extreme.checkpoints.coverage import NOT_PASSED, Coverage, EarlierFilter, digest
 from trio_extreme.checkpoints.texts import filter_mark
-from trio_extreme.checkpoints.witnesses import Known, Witness
+from trio_extreme.checkpoints.witnesses import Known
 from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.failures.retry_logging import Outage
 from trio_extreme.listeners.gaps.filters import (
@@ -41,6 +41,7 @@ from trio_extreme.model.advice import REPEATS_SIDE_EFFECTS
 from trio_extreme.model.events import Event
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import ALL, END, START
+from trio_extreme.reading.witnesses import Witness
 
 logger = logging.getLogger("trio_extreme.listeners")
 

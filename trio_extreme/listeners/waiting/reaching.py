@@ -13,10 +13,6 @@ from typing import Any
 
 import trio
 
-from trio_extreme.reading.errand import SharedCall
-
-__all__ = ["SharedCall", "Waiter", "Waiters"]
-
 
 class Waiter:
     """A task that waits for a checkpoint."""
