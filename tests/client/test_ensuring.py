@@ -18,6 +18,7 @@ from trio_extreme import (
     ConsumerStrategy,
     Credentials,
     Filter,
+    InvalidArgument,
     NewEvent,
     OperationTimedOut,
     PersistentSettings,
@@ -194,21 +195,20 @@ async def test_without_the_web_interface_an_operator_cannot_update(connect_to_we
                 await updates(node, conn, "s", "g", RETRYING)
 
 
-async def test_the_usual_web_port_is_not_asked_beside_another_tcp_port():
-    """It belongs to another server, which could show the wanted settings."""
-    ports = set()
+async def test_the_usual_web_port_is_not_used_if_it_does_not_list_the_tcp_port():
+    """It may belong to another server, which could show the wanted settings."""
     async with open_node(port=None, version="23.10") as node:
 
         def connect(host, port):
-            ports.add(port)
-            return node.connect(host, port)
+            return node.connect(host, node.port if port == 1114 else node.http_port)
 
         settings = node.settings.replace(username="ops", port=1114, http_port=Settings.http_port)
         async with open_connection(settings, connect=connect) as conn:
             await conn.create_persistent("s", "g")
-            with pytest.raises(ServerError, match="set http_port"):
+            with pytest.raises(InvalidArgument, match=r"may be another server; set http_port .* or set http_host"):
                 await updates(node, conn, "s", "g", RETRYING)
-    assert ports == {1114}
+        async with open_connection(settings.replace(http_host=settings.host), connect=connect) as conn:
+            assert await updates(node, conn, "s", "g", RETRYING)
 
 
 @pytest.mark.slow

@@ -107,7 +107,7 @@ async def test_settings_that_cannot_be_read_are_not_replaced(update):
         await conn.create_persistent("orders", "g", OWN)
 
         def connect(host, port):
-            return node.connect(host, {1114: node.port, 2114: node.http_port}[port])
+            return node.connect(host, {1114: node.port, 2114: node.http_port}.get(port, 9))
 
         settings = settings_for(node, "tcp", "ops").replace(port=1114, http_port=2113)
         async with open_connection(settings, connect=connect) as ops:

@@ -70,7 +70,7 @@ async def test_over_tcp_the_error_names_the_setting_that_makes_the_call_succeed(
     async with open_node(port=None, version="23.10", users=USERS) as node:
 
         def connect(host, port):
-            return node.connect(host, {1114: node.port, 2114: node.http_port}[port])
+            return node.connect(host, {1114: node.port, 2114: node.http_port}.get(port, 9))
 
         settings = node.settings.replace(username="shop", port=1114, http_port=Settings.http_port)
         async with open_connection(settings, connect=connect) as conn:

@@ -27,7 +27,9 @@ async def cut_over(old, new, **options):
 async def test_a_group_keeps_its_checkpoint_and_each_change_is_named(version):
     async with connected(version) as old, connected(version) as new:
         await old.append("a", events(*"ABCD"))
-        await old.create_persistent("a", "g", foreign(checkpoint_max_count=1, max_retry_count=-1))
+        await old.create_persistent(
+            "a", "g", foreign(checkpoint_min_count=10, checkpoint_max_count=1, max_retry_count=-1)
+        )
         await old.create_persistent("a", "calm", foreign(checkpoint_after_time=300.0))
         await consume(old, "a", "g")
         await old.append("a", events("E"))

@@ -17,6 +17,7 @@ from trio_extreme import (
     ANY,
     START,
     STOP,
+    Filter,
     GroupListener,
     NakAction,
     NewEvent,
@@ -185,6 +186,35 @@ async def test_links_that_share_an_id_are_resolved(version, protocol, autojump_c
             events.cancel()
             rest = [(event.stream, event.number, event.checkpoint, event.ack_id) async for event in events]
     assert rest == [("jobs", 1, 1, shared), ("jobs", 0, 2, shared)]
+
+
+async def stop_while_pairs_are_written(node, conn, stream, worker, moment):
+    node.faults.delay(0.03)
+    listener = GroupListener(conn, stream, "g", worker, in_flight=50)
+    async with running(listener):
+        await trio.sleep(1)
+        listener.stop()
+        await trio.sleep(moment)
+        await conn.append("jobs", pairs(2))
+        await trio.sleep(1)
+
+
+@each_group
+@pytest.mark.parametrize("moment", [0, 0.04, 0.06, 0.075, 0.1])
+async def test_events_that_are_written_during_a_stop_are_not_lost(version, protocol, stream, moment, autojump_clock):
+    async with opened(version, protocol, stream) as (node, conn):
+        worker = Worker()
+        await stop_while_pairs_are_written(node, conn, stream, worker, moment)
+        await worker.finish(conn, stream, 2)
+
+
+async def test_an_unseen_event_is_only_named_if_the_group_has_a_filter(autojump_clock, caplog):
+    async with connected("26.1", "grpc", "admin") as (node, conn):
+        await conn.create_persistent(ALL, "g", filter=Filter.by_stream("other"))
+        worker = Worker()
+        await stop_while_pairs_are_written(node, conn, ALL, worker, 0.06)
+    assert not worker.calls
+    assert "'jobs/0', 'jobs/1' were written while a consumer left" in logged(caplog, logging.WARNING)
 
 
 # --- other ways to leave
@@ -373,4 +403,35 @@ def test_each_api_loses_nothing(face, version, how, caplog):
             server.call(lambda node: node.faults.answer_late(1.3, Command.CONNECT_TO_PERSISTENT_SUBSCRIPTION))
         face.run(main(server))
     assert seen == set(range(count))
+    assert "message_timeout" not in caplog.text
+
+
+@each_api
+@pytest.mark.parametrize(("version", "grows"), [("22.10", False), ("26.1", True)], ids=["tcp", "grpc"])
+def test_in_each_api_only_a_window_over_grpc_grows_and_its_overflow_is_explained(face, version, grows, caplog):
+    small, large, seen = 600, 100, set()
+
+    async def handle(event):
+        seen.add(event.number)
+        if event.number == small:
+            # The other large events pile up meanwhile.
+            await face.sleep(0.3)
+        if len(seen) == small + large:
+            listener.stop()
+
+    async def main(settings):
+        nonlocal listener
+        async with face.block(face.module.open_connection(settings.replace(buffer_bytes=100_000))) as conn:
+            await face.do(conn.create_persistent("jobs", "g"))
+            await face.do(
+                conn.append("jobs", [*new_events(small), *[NewEvent("Large", bytes(9000)) for _ in range(large)]])
+            )
+            listener = face.module.GroupListener(conn, "jobs", "g", face.function(handle))
+            await face.do(listener.run())
+
+    listener = None
+    with serve_event_store(version=version) as server:
+        server.call(lambda node: node.faults.delay(0.002))
+        face.run(main(server.settings))
+    assert ("That is more than buffer_bytes" in caplog.text) is grows
     assert "message_timeout" not in caplog.text

@@ -17,7 +17,7 @@ DEFAULTS = {
     "buffer_size": 500,
     "max_retry_count": 10,
     "checkpoint_after_time": 2.0,
-    "checkpoint_min_count": 10,
+    "checkpoint_min_count": 1,
     "checkpoint_max_count": 1000,
     "subscriber_max_count": 0,
     "named_consumer_strategy": ConsumerStrategy.ROUND_ROBIN,

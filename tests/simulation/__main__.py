@@ -86,6 +86,7 @@ def _parser() -> argparse.ArgumentParser:
         ("deploy", "days of a service with dead letters, through bad deploys and graceful stops"),
         ("elect", "short days of elections, over both protocols"),
         ("gaps", "days of a read model whose handlers and filters change in place"),
+        ("ids", "days of a group whose events share ids and have mixed sizes, through deploys"),
         ("listen", "days of listeners"),
         ("restore", "days of listeners whose server is restored from an older backup"),
         ("proxy", "days behind a proxy, whose server restarts, freezes, is upgraded or is restored"),

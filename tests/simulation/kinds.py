@@ -13,6 +13,7 @@ from tests.simulation.listening import simulate_listeners
 from tests.simulation.proxied import simulate_proxy
 from tests.simulation.recreations import simulate_recreations
 from tests.simulation.restores import simulate_restores
+from tests.simulation.shared_ids import simulate_shared_ids
 from tests.simulation.simulation import simulate
 from tests.simulation.stalled_listening import simulate_stalls
 
@@ -22,6 +23,7 @@ OTHER_DAYS = {
     "deploy": simulate_deploys,
     "elect": simulate_elections,
     "gaps": simulate_gaps,
+    "ids": simulate_shared_ids,
     "listen": simulate_listeners,
     "restore": simulate_restores,
     "proxy": simulate_proxy,

@@ -4,6 +4,7 @@ from contextlib import asynccontextmanager
 
 from trio_extreme import NewEvent, PersistentSettings, open_connection
 from trio_extreme.embedded import open_node
+from trio_extreme.model.groups import given_settings
 from trio_extreme.operations.persistent import CreateGroup, UpdateGroup
 
 ODD_MEMBERS = [
@@ -42,7 +43,7 @@ async def update_as_other_clients(conn, stream, group, settings):
 
 def unchecked(value, **members):
     if isinstance(value, PersistentSettings):
-        value = UncheckedSettings(**vars(value))
+        value = UncheckedSettings(**given_settings(value))
     for name, member in members.items():
         object.__setattr__(value, name, member)
     return value

@@ -6,6 +6,7 @@ stores all groups, and the group's page in the web interface.
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from http import HTTPStatus
 from random import Random
 from urllib.parse import quote
@@ -15,7 +16,8 @@ import trio
 from trio_extreme.engine.connecting import lookup_timeout
 from trio_extreme.engine.engine import Engine
 from trio_extreme.engine.nodes import Discovery, SeedAddress, authority_of
-from trio_extreme.errors import GroupNotFound, ServerError, TrioExtremeError
+from trio_extreme.engine.web_port import assumes_web_port, read_json, require_own_web
+from trio_extreme.errors import GroupNotFound, InvalidArgument, NotReady, ServerError, TrioExtremeError
 from trio_extreme.model.cleartext import may_log_in_at_web
 from trio_extreme.model.values import Credentials
 from trio_extreme.net.http import Request, Response, exchange
@@ -84,21 +86,41 @@ async def _ask_web_interface(engine: Engine, stream: str, group: str, credential
 
 
 async def _fetch_pages(engine: Engine, stream: str, group: str, credentials: Credentials | None) -> dict[int, Response]:
-    """Request the group's page at the addresses where the gossip is, until one has it. Return responses by status."""
+    """Request the group's page at the addresses where the gossip is, until one has it. Return responses by status.
+
+    Raises `InvalidArgument` if the default web port may be that of another server.
+    """
     responses: dict[int, Response] = {}
     settings = engine.settings
     connect = engine._connect  # noqa: SLF001 - the network that the user has given
-    target = f"/subscriptions/{quote(stream, safe='')}/{quote(group, safe='')}/info"
     user = credentials or engine.current.renewal.credentials
-    for address in await Discovery(settings, connect, Random(0), engine.transport).seeds():  # noqa: S311 - any order will do
+
+    async def get(address: SeedAddress, target: str) -> Response:
         sent = user if may_log_in_at_web(settings, connect, address.seed.host, has_tls=bool(address.tls)) else None
         request = Request("GET", target, (("accept", "application/json"),), user=sent)
-        with suppress(TrioExtremeError, OSError):
-            connect_there = await resolve(connect, *address.seed[:2], lookup_timeout(settings))
-            with trio.move_on_after(settings.gossip_timeout):
-                response = await _send(connect_there, address, authority_of(settings, address), request)
-                responses[response.status] = response
-        if HTTPStatus.OK in responses:
+        connect_there = await resolve(connect, *address.seed[:2], lookup_timeout(settings))
+        with trio.fail_after(settings.gossip_timeout):
+            return await _send(connect_there, address, authority_of(settings, address), request)
+
+    async def read_gossip(response: Response) -> object:  # noqa: ASYNC124 - that of `Admin` makes a request
+        if response.status == HTTPStatus.SERVICE_UNAVAILABLE:
+            responses[response.status] = response
+            raise NotReady("the web interface is starting")
+        return read_json(response)
+
+    is_unproven = assumes_web_port(settings)
+    named = settings.replace(http_host=settings.host) if is_unproven else settings
+    for address in await Discovery(named, connect, Random(0), engine.transport).seeds():  # noqa: S311 - any order will do
+        try:
+            if is_unproven:
+                await require_own_web(settings, partial(get, address), read_gossip)
+            response = await get(address, f"/subscriptions/{quote(stream, safe='')}/{quote(group, safe='')}/info")
+        except InvalidArgument:
+            raise
+        except TrioExtremeError, OSError, trio.TooSlowError:
+            continue
+        responses[response.status] = response
+        if response.status == HTTPStatus.OK:
             break
     return responses
 

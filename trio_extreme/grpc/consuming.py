@@ -215,4 +215,4 @@ class Consumer:
         if call.is_done or (returns is None and self._last_acks <= session.acks_arrived):
             call.cancel()
         else:
-            session.wind_up(partial(leave, session, call, returns), group=self._group)
+            session.wind_up(partial(leave, self._exchange, self._operation.stream, call, returns), group=self._group)

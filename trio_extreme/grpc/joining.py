@@ -150,7 +150,8 @@ class Joins:
                 messages = await call.receive()
                 if (returns := request.mailbox.returns) is not None:
                     give_back(returns, messages)
-                    session.wind_up(partial(leave, session, call, returns), group=self._group)
+                    leaving = partial(leave, self._exchange, self._operation.stream, call, returns)
+                    session.wind_up(leaving, group=self._group)
                     is_leaving = True
         finally:
             if not is_leaving:

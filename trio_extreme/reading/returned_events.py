@@ -5,7 +5,8 @@ event that shares its id with another one in flight may be delivered just once. 
 consumer, where only a read of the stream finds it. Each `PersistentBuffer` has one `ReturnedEvents`.
 
 Rule 1: an event is returned if it has reached a consumer that leaves of its own accord, and was not handled. That
-includes the events that arrive while it leaves, and those of a spare join.
+includes the events that arrive while it leaves, and those of a spare join. Over gRPC, the events of the last round trip
+never arrive, so all that were written meanwhile count as returned. They are *unseen*.
 Rule 2: a returned event is *at risk* if a nearby event has its id. It is then handed out after all, although the group
 may deliver it again. Its ack is not sent, because that could count for the other event.
 Rule 3: only the id and the place of a returned event are kept, because a full buffer is one reason to leave.
@@ -14,6 +15,7 @@ Rule 4: an event that is known to be at risk is either acked or logged.
 
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -21,9 +23,10 @@ from uuid import UUID
 import trio
 
 from trio_extreme.engine.engine import Engine
-from trio_extreme.errors import StreamDeleted, TemporaryError, TrioExtremeError
-from trio_extreme.model.events import Event, PersistentEvent
+from trio_extreme.errors import ServerError, StreamDeleted, TemporaryError, TrioExtremeError
+from trio_extreme.model.events import LINK_TYPE, Event, PersistentEvent
 from trio_extreme.model.values import ALL, Credentials
+from trio_extreme.operations.group_settings import CONFIGURATION, ReadFilter
 from trio_extreme.reading.deliveries import ID_SIZE
 from trio_extreme.reading.readers import LogReader, Reader, StreamReader
 from trio_extreme.reading.subscription import logger
@@ -46,6 +49,7 @@ class _Returned(NamedTuple):
     name: str
     retry_count: int | None
     has_link: bool
+    is_unseen: bool = False
 
 
 class ReturnedEvents:
@@ -82,6 +86,8 @@ class ReturnedEvents:
         #: The events to hand out. Any thread may take them.
         self.ready: deque[PersistentEvent] = deque()
         self._unchecked: dict[_Place, _Returned] = {}
+        # The places after which unseen events have to be read.
+        self._unseen_after: list[_Place] = []
         # The events at risk that are not read yet, and those that are read and not acked.
         self._at_risk: dict[_Place, _Returned] = {}
         self._unsettled: dict[_Place, _Returned] = {}
@@ -103,6 +109,11 @@ class ReturnedEvents:
             returned = _Returned(event.ack_id_bytes[:ID_SIZE], name, event.retry_count, link is not None)
             is_alias = len(event.ack_id_bytes) > ID_SIZE
             (self._at_risk if is_alias else self._unchecked)[place] = returned
+
+    def add_unseen(self, last: _Place) -> None:
+        """Note that the events after this one may have been sent to a consumer that has left. `check` has to follow."""
+        if self.is_open:
+            self._unseen_after.append(last)
 
     def check(self) -> None:
         """Begin to look for events at risk, including those that are still on their way to a consumer that leaves."""
@@ -161,7 +172,7 @@ class ReturnedEvents:
                     await trio.lowlevel.checkpoint()
                     if (session := self._engine.current.alive) is not None:
                         await session.consumers_left(self._group)
-                    if not (self._unchecked or self._at_risk):
+                    if not (self._unchecked or self._at_risk or self._unseen_after):
                         return
                     await self._try_to_save()
         finally:
@@ -170,7 +181,11 @@ class ReturnedEvents:
 
     async def _try_to_save(self) -> None:
         try:
+            while self._unseen_after:
+                await self._read_unseen(self._unseen_after[0])
+                del self._unseen_after[0]
             await self._search(dict(self._unchecked))
+            await self._drop_if_filtered()
             if self._at_risk:
                 self.has_found_shared_ids = True
                 logger.warning(
@@ -194,6 +209,41 @@ class ReturnedEvents:
             self._log_lost(self._at_risk.values())
             self._unchecked.clear()
             self._at_risk.clear()
+            self._unseen_after.clear()
+
+    async def _read_unseen(self, last: _Place) -> None:
+        count = size = 0
+        async with self._read(last if self._stream == ALL else last + 1) as reader:
+            async for event in reader:
+                count += 1
+                size += len(event.data) + len(event.metadata)
+                place = self._place(event)
+                if place > last and not (place in self._saved or place in self._unsettled or place in self._at_risk):
+                    # The settings of the group are unknown, so the default decides about a link.
+                    has_link = event.type == LINK_TYPE and self._stream != ALL
+                    unseen = _Returned(event.id_bytes, f"{event.stream}/{event.number}", 0, has_link, is_unseen=True)
+                    self._unchecked.setdefault(place, unseen)
+                if self._is_far(count, size):
+                    return
+
+    async def _drop_if_filtered(self) -> None:  # noqa: ASYNC910 - mostly there is nothing to ask
+        """Hand out no unseen event of `$all` unless the group is known to have no filter."""
+        unseen = {place: returned for place, returned in self._at_risk.items() if returned.is_unseen}
+        if self._stream != ALL or not unseen:
+            return
+        with suppress(ServerError):
+            if await self._engine.requests.call(ReadFilter(self._group[1]), self._credentials) is None:
+                return
+        logger.warning(
+            "%s: the events %s were written while a consumer left the group. Other events have their ids, so they may"
+            " be lost. They are not handled here, because the group has a filter, or this user may not read stream %r",
+            *(self._name, _list(unseen.values()), CONFIGURATION),
+        )
+        for place in unseen:
+            self._at_risk.pop(place, None)
+
+    def _is_far(self, count: int, size: int) -> bool:
+        return count > self._nearby or size > self._engine.settings.buffer_bytes
 
     async def _search(self, events: Mapping[_Place, _Returned]) -> None:  # noqa: ASYNC910 - only with events
         """Check these events. Those that are close together share their reads."""
@@ -212,7 +262,7 @@ class ReturnedEvents:
                             shared.add(event.id_bytes)
                         if not backwards and left.pop(place, None):
                             count = size = 0
-                    if count > self._nearby or size > self._engine.settings.buffer_bytes:
+                    if self._is_far(count, size):
                         return
 
         while left:

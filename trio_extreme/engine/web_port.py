@@ -1,22 +1,20 @@
 """Checks that the default web port belongs to the server of a TCP address. Another server on that host may have it.
 
 The gossip names the TCP ports of a server's nodes. A single node up to 5.0 never answers that page, so it is accepted
-only with the default TCP port.
+only with the default TCP port. `Admin`, the command line and the look-up of a group's settings all use this check.
 """
 
-from collections.abc import Iterable
+import json
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from http import HTTPStatus
 from typing import Any
 
 import trio
 
-from trio_extreme.admin import answers
-from trio_extreme.admin.call import probe_timeout
-from trio_extreme.admin.http import Web
-from trio_extreme.admin.requests import AdminRequest
 from trio_extreme.errors import InvalidArgument, ProtocolError
 from trio_extreme.model.settings import Settings
+from trio_extreme.net.http import Response
 
 _OLD_VERSIONS = ("3.", "4.", "5.")
 
@@ -27,17 +25,22 @@ def assumes_web_port(settings: Settings) -> bool:
     return not (settings.grpc or settings.is_cluster or names_web)
 
 
-async def require_own_web(web: Web, settings: Settings) -> None:
-    """Raise `InvalidArgument` unless this web interface is that of the server at the TCP port of the settings."""
-    if settings.port == Settings.port and await _is_old(web):
+async def require_own_web(
+    settings: Settings, get: Callable[[str], Awaitable[Response]], read_gossip: Callable[[Response], Awaitable[Any]]
+) -> None:
+    """Raise `InvalidArgument` unless a web interface is that of the server at the TCP port of the settings.
+
+    `get` requests a page. `read_gossip` returns the JSON of a response, or raises the caller's error for its status.
+    """
+    if settings.port == Settings.port and await _is_old(get):
         return
     members: list[Any] = []
-    with trio.move_on_after(probe_timeout(settings)):
-        response = await web.exchange("GET", "/gossip")
+    with trio.move_on_after(settings.connect_timeout + settings.gossip_timeout):
+        response = await get("/gossip")
         if response.status not in (HTTPStatus.NOT_FOUND, HTTPStatus.REQUEST_TIMEOUT):
-            members = answers.items(
-                await web.read(AdminRequest(web.call.action, "GET", "/gossip"), response), "members"
-            )
+            match await read_gossip(response):
+                case {"members": list(listed)}:
+                    members = listed
     keys = ("externalTcpPort", "externalSecureTcpPort")
     require_tcp_port(settings, [one.get(key) for one in members if isinstance(one, dict) for key in keys])
 
@@ -52,8 +55,15 @@ def require_tcp_port(settings: Settings, listed: Iterable[object]) -> None:
         )
 
 
-async def _is_old(web: Web) -> bool:
+async def _is_old(get: Callable[[str], Awaitable[Response]]) -> bool:
     with suppress(ProtocolError):
-        info = answers.parse_json(web.call.action, (await web.exchange("GET", "/info")).body)
+        info = read_json(await get("/info"))
         return isinstance(info, dict) and str(info.get("esVersion")).startswith(_OLD_VERSIONS)
     return False
+
+
+def read_json(response: Response) -> Any:
+    """Return the JSON of a response, or None if it has none."""
+    with suppress(ValueError, RecursionError):
+        return json.loads(response.body.decode("utf-8-sig"))
+    return None
