@@ -7,7 +7,7 @@ Rule 1: each call of a user's function gets its own `db`, and its own copy of th
 Rule 2: after a function has swallowed a cancellation, no further function is called.
 """
 
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Iterable
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass
 from types import CoroutineType
@@ -15,7 +15,7 @@ from typing import Any, Protocol
 
 from trio_extreme.bridge.clock import now
 from trio_extreme.listeners.handlers import STOP, check_parameters
-from trio_extreme.net.contexts import run_in
+from trio_extreme.net.contexts import resume_in, run_in
 from trio_extreme.reading.readers import TURN
 
 
@@ -86,7 +86,7 @@ async def call_in_turn(calls: Iterable[tuple[Any, Any]], db: Any = None) -> Any:
             except StopIteration as returned:
                 result = returned.value
             else:
-                result = await run_in(context, _Resumed, result, request)  # type: ignore[arg-type]  # see the class
+                result = await resume_in(context, result, request)
         elif not is_blocking or result is not None:
             result = await run_in(context, call.result_of, callee.function, result, callee.argument)
         if call.is_being_cancelled:
@@ -96,19 +96,6 @@ async def call_in_turn(calls: Iterable[tuple[Any, Any]], db: Any = None) -> Any:
         if result is STOP:
             break
     return result
-
-
-class _Resumed:
-    """The remaining steps of a coroutine, beginning with the wait that its first step has asked for."""
-
-    def __init__(self, coroutine: Coroutine[Any, Any, Any], request: object) -> None:
-        self.throw = coroutine.throw
-        self.close = coroutine.close
-        self._send = coroutine.send
-        self._requests = [request]
-
-    def send(self, message: object) -> object:
-        return self._requests.pop() if self._requests else self._send(message)
 
 
 async def _end_turn(visit: Visit) -> None:
