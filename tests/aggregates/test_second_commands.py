@@ -27,7 +27,9 @@ from trio_extreme import (
     Listener,
     MemoryCheckpoints,
     NewEvent,
+    Park,
     Retry,
+    Skip,
     SqliteCheckpoints,
     run_listeners,
 )
@@ -78,6 +80,28 @@ def in_step(symptom, start):
 
 
 # --- a cause needs a purpose
+
+
+@grpc_only
+@each_api
+@pytest.mark.parametrize("on_error", [None, Skip(), Retry(3, then=Park("parked"))], ids=["default", "skip", "park"])
+@in_face
+async def test_two_services_without_a_purpose_stop_and_with_one_both_are_charged(face, settings, on_error):
+    def service(amount, **purpose):
+        async def charge(event):
+            await face.do(ledger(conn, api.Aggregates).decide("a", book(amount), cause=event, **purpose))
+            return STOP
+
+        return api.Listener(conn, "orders", face.function(charge), checkpoints=MemoryCheckpoints(), on_error=on_error)
+
+    api = face.module
+    async with opened(face, settings) as conn:
+        await face.do(conn.append("orders", NewEvent("Placed")))
+        with pytest.raises(InvalidArgument, match=r'cause= needs a purpose=.* pass purpose=""'):
+            await face.do(service(30).run())
+        await face.do(service(30, purpose="price").run())
+        await face.do(service(5, purpose="shipping").run())
+        assert await face.do(ledger(conn, api.Aggregates).load("a")) == ([30, 5], 1)
 
 
 STORED_BY_0_15 = [

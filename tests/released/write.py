@@ -542,7 +542,12 @@ async def react(conn, amount):
     accounts, cause, events = accounts_on(conn), await conn.read_event("account-1", 0), [Deposited(amount)]
     decide = partial(accounts.decide, "account-2", lambda _: events, cause=cause)
     both = partial(accounts.decide_with, "account-3", [(accounts, "account-4")], lambda *_: [events, events])
-    return [await decide(), await decide(purpose="fee"), *await both(cause=cause, purpose="share")]
+    try:
+        unnamed = await decide(purpose="")
+    except trio_extreme.InvalidArgument:
+        # Up to 0.15, this command has no purpose at all.
+        unnamed = await decide()
+    return [unnamed, await decide(purpose="fee"), *await both(cause=cause, purpose="share")]
 
 
 async def write_formats_of_0_15(folder):

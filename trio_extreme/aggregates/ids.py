@@ -16,6 +16,7 @@ from uuid import UUID, uuid4
 
 from trio_extreme.errors import InvalidArgument, refuse
 from trio_extreme.model.events import LINK_TYPE, NewEvent, RecordedEvent
+from trio_extreme.model.user_functions import UnusableHandler
 from trio_extreme.model.values import utf8_size
 
 _KEY_SIZE = 10
@@ -41,8 +42,14 @@ def identify(id: str | UUID | None, cause: RecordedEvent | None, purpose: str | 
             "read with resolve_links=True, and skip links to deleted events"
         )
     if id is None and cause is not None:
-        utf8_size("purpose", purpose or "")
-        return cause.stream, str(cause.id), purpose or ""
+        if purpose is None:
+            # Every event would fail, so `on_error` must not skip or park them.
+            raise UnusableHandler(
+                'cause= needs a purpose=, such as "fee", or another command with this cause would be dropped as a '
+                'duplicate. If this command has already run without one, pass purpose="", or it is applied twice'
+            )
+        utf8_size("purpose", purpose)
+        return cause.stream, str(cause.id), purpose
     if purpose is not None:
         raise InvalidArgument(
             f"purpose={purpose!r} needs cause=, and no id=: if you pass id=, only the id is used to detect duplicates"
