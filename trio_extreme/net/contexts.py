@@ -5,7 +5,7 @@ from collections.abc import Callable, Coroutine, Generator
 from contextvars import Context
 from typing import Any
 
-from trio.lowlevel import current_task, enable_ki_protection, in_trio_task
+from trio.lowlevel import current_task, in_trio_task
 
 
 async def run_in[*Ts, T](context: Context, function: Callable[[*Ts], Coroutine[Any, Any, T]], *args: *Ts) -> T:
@@ -18,8 +18,6 @@ async def run_in[*Ts, T](context: Context, function: Callable[[*Ts], Coroutine[A
     return await resume_in(context, coroutine, request)
 
 
-# Ctrl-C between two steps would abandon the coroutine in the middle of a wait.
-@enable_ki_protection
 @types.coroutine
 def resume_in[T](context: Context, coroutine: Coroutine[Any, Any, T], request: object) -> Generator[Any, Any, T]:
     """Run the rest of a coroutine in this context, beginning with the wait that its first step has asked for.
