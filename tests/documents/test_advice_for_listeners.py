@@ -133,11 +133,10 @@ async def test_another_stream_and_filter_in_a_new_version(mock_clock, postgres_s
     assert service.booked() == service.written
 
 
-async def test_another_filter(service, caplog):
+async def test_another_filter(service):
     await service.work(filter=Filter.by_stream("account-a"))
-    async with service.deployed() as listener:
-        assert "call rebuild() when all old replicas have stopped" in caplog.text
-        await listener.rebuild(service.clear)
+    await refused(listener := service.listener(), r"call rebuild\(\)")
+    await listener.rebuild(service.clear)
     await service.check()
 
 
@@ -150,12 +149,12 @@ async def test_a_mailer_with_another_filter_sends_only_the_missed_mail(service, 
             await send(event, db)
 
     sent = []
-    await service.work(send, filter=Filter.by_stream("account-a"))
-    async with service.deployed(send) as listener:
+    await service.work(send, filter=Filter.by_stream("account-a"), start=END)
+    async with service.deployed(send, start=END) as listener:
         assert "a mailer would send all its mail again" in caplog.text
         last_missed = Position.parse(re.search(r"events up to (\S+)", caplog.text)[1])
         await listener.patch(send_missed, atomic=True)
-    await service.work(send)
+    await service.work(send, start=END)
     assert sorted(sent) == [(stream, number) for stream, numbers in service.written.items() for number in numbers]
 
 
@@ -170,8 +169,7 @@ async def test_a_new_version_has_the_events_that_an_old_replica_has_skipped(mock
     async with service.deployed(old, checkpoints=service.store(schema="v1"), **options) as listener:
         await service.write(rounds=2)
         await listener.reached(await service.conn.append("account-new", NewEvent("Opened")))
-    await service.work(new, checkpoints=service.store(schema="v1"))
-    assert service.query("SELECT min(number) FROM v1.booked") == [(2,)]
+    await refused(service.listener(new, checkpoints=service.store(schema="v1")), "as a new version")
     version = ReadModelVersion("balances", "2")
     await service.work(new, checkpoints=service.store(version=version))
     service.query(f"CREATE VIEW booked AS TABLE {version.schema}.booked")
@@ -350,7 +348,7 @@ async def test_two_read_models_that_have_shared_a_name(service, caplog, standby)
             nursery.start_soon(refused, service.listener(), advice)
             await trio.sleep(0.5)
             # This is the commit of the other listener, whose process a lock in SQLite does not exclude.
-            service.query("UPDATE trio_extreme_checkpoints SET checkpoint = replace(checkpoint, ':', ':9')")
+            service.query("UPDATE trio_extreme_checkpoints SET checkpoint = replace(checkpoint, 'C:', 'C:9')")
             await service.write()
     await service.listener(name="bookings", start=START).rebuild(service.clear)
     await service.listener(count, name="counts", start=START).rebuild(lambda db: db.execute("DELETE FROM counted"))

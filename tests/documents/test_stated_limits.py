@@ -57,7 +57,7 @@ def test_after_djangos_flush_the_read_model_of_the_example_is_built_again(tmp_pa
 
 
 @pytest.mark.postgres
-async def test_a_key_that_changes_at_a_restart_skips_and_repeats_events(postgres_service):
+async def test_a_key_that_changes_at_a_restart_stops_the_listener(postgres_service):
     async def book_until_stuck(event, db):
         if event.stream == "account-a":
             await trio.sleep_forever()
@@ -73,11 +73,9 @@ async def test_a_key_that_changes_at_a_restart_skips_and_repeats_events(postgres
         with trio.fail_after(600):  # noqa: ASYNC912 - it waits only in the loop
             while bank.booked() != {"account-b": [0, 1]}:  # noqa: ASYNC110 - no event
                 await trio.sleep(1)
-    async with run_listeners(listener := bank.listener(partitions=16, key=lambda event: after[event.stream])):
-        await bank.catch_up(listener)
-    assert bank.booked() == {"account-b": [0, 1, 0, 1]}
-    await listener.rebuild(bank.clear)
-    await bank.check(partitions=16)
+    with pytest.raises(CheckpointError, match="depend only on the event"):
+        await bank.listener(partitions=16, key=lambda event: after[event.stream]).run()
+    await bank.check(partitions=16, key=lambda event: before[event.stream])
 
 
 async def test_one_cause_pays_each_recipient_once_if_the_purpose_names_them(conn):
