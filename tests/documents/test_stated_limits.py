@@ -75,7 +75,7 @@ async def test_a_key_that_changes_at_a_restart_stops_the_listener(postgres_servi
                 await trio.sleep(1)
     with pytest.raises(CheckpointError, match="depend only on the event"):
         await bank.listener(partitions=16, key=lambda event: after[event.stream]).run()
-    await bank.check(partitions=16, key=lambda event: before[event.stream])
+    await bank.check(partitions=16, key=lambda event: before.get(event.stream, 2))
 
 
 async def test_one_cause_pays_each_recipient_once_if_the_purpose_names_them(conn):
