@@ -217,6 +217,8 @@ async def dump(server, path):
 
 async def run_partitions(conn, dsn, until, *, stuck_at=None):
     """Run the listeners with partitions, each until `until(listener)` returns. One type of event may hang."""
+    # With one store object, no listener looks like the renamed successor of another.
+    store = trio_extreme.PostgresCheckpoints(dsn, setup=SETUP)
     for name, options in PARTITIONED.items():
 
         async def handle(event, db, name=name):
@@ -225,7 +227,6 @@ async def run_partitions(conn, dsn, until, *, stuck_at=None):
             if not event.stream.startswith("$"):
                 await db.execute("INSERT INTO handled VALUES (%s, %s)", [name, f"{event.type}@{event.stream}"])
 
-        store = trio_extreme.PostgresCheckpoints(dsn, setup=SETUP)
         listener = Listener(conn, ALL, handle, checkpoints=store, name=name, start=START, partitions=4, **options)
         with trio.fail_after(TIMEOUT):
             async with trio.open_nursery() as nursery:
