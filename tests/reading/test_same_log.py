@@ -6,16 +6,19 @@ Each consumer first gets events 0 to 3 of `people`. Then something happens to th
 from contextlib import ExitStack, asynccontextmanager, suppress
 from functools import partial
 from itertools import product
+from math import inf
 
 import pytest
 import trio
 
 from tests.listeners.sources.restoring import open_servers
 from tests.reading.outages import GAP, both_protocols, received
+from tests.support.database_clock import jumping_between_statements
 from tests.support.failing_reads import failing_reads
 from tests.support.helpers import new_events
 from tests.support.listening import listen, running
 from tests.support.load_balancer import behind_load_balancer
+from tests.support.postgres import dsn, postgres
 from tests.support.scavenged import scavenge
 from trio_extreme import (
     ALL,
@@ -25,12 +28,15 @@ from trio_extreme import (
     Filter,
     MemoryCheckpoints,
     NewEvent,
+    PostgresCheckpoints,
     ServerError,
     open_connection,
     run_listeners,
 )
 from trio_extreme.copying import move_checkpoints, open_copier
 from trio_extreme.embedded import open_node
+
+__all__ = ["dsn", "postgres"]
 
 pytestmark = [pytest.mark.usefixtures("autojump_clock"), pytest.mark.slow]
 
@@ -180,8 +186,11 @@ async def filtered_fanout(conn, happen):
 
 
 class Handled(list):
-    async def __call__(self, event):
+    async def __call__(self, event, db=None):
         self.append(event.number)
+        if db is not None:
+            # Partitions keep no common order.
+            self.sort()
 
 
 async def stopped_listener(conn, **source):
@@ -286,12 +295,36 @@ TABLE = [
 ]
 
 
-@both_protocols
-@pytest.mark.parametrize(("log", "consumer"), TABLE)
-async def test_a_consumer_stops_in_another_log_and_in_no_other(version, consumer, log):
+async def check(version, log, consume):
     async with (REPLACED | UNCHANGED)[log](version) as (conn, happen):
         try:
-            outcome = await CONSUMERS[consumer](conn, happen)
+            outcome = await consume(conn, happen)
         except CheckpointError:
             outcome = NOTICED
     assert outcome == (NOTICED if log in REPLACED else True)
+
+
+@both_protocols
+@pytest.mark.parametrize(("log", "consumer"), TABLE)
+async def test_a_consumer_stops_in_another_log_and_in_no_other(version, consumer, log):
+    await check(version, log, CONSUMERS[consumer])
+
+
+@pytest.fixture
+async def partitions(dsn, autojump_clock, monkeypatch):
+    """Yield the options of a listener with partitions, on a clock that waits for its database."""
+    # Each poll is a real query, and a test lasts a minute on the mock clock.
+    monkeypatch.setattr("trio_extreme.listeners.partitions.replica._SETTLED_FACTOR", 20)
+    autojump_clock.autojump_threshold = inf
+    async with jumping_between_statements(autojump_clock, monkeypatch):
+        yield {"checkpoints": PostgresCheckpoints(dsn), "partitions": 2, "key": lambda event: event.number}
+    autojump_clock.autojump_threshold = 0
+
+
+@pytest.mark.postgres
+@both_protocols
+@pytest.mark.parametrize("log", REPLACED | UNCHANGED)
+@pytest.mark.parametrize("source", [{}, LOG], ids=["a stream", "the log"])
+@pytest.mark.parametrize("consumer", [running_listener, restarted_listener])
+async def test_so_does_a_listener_with_partitions(version, consumer, source, log, partitions):
+    await check(version, log, partial(consumer, **source, **partitions))
