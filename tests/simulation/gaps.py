@@ -9,12 +9,14 @@ stopped must lack such a row.
 
 import sqlite3
 from collections import Counter
+from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
+from typing import Any
 
 import trio
 
@@ -81,7 +83,7 @@ class _Release:
     def selects(self, stream: str, type_: str) -> bool:
         return self.filter.chooser()(stream if self.filter.by == "stream" else type_)
 
-    def make_handlers(self, apply) -> Handlers:
+    def make_handlers(self, apply: Callable[..., Awaitable[None]]) -> Handlers:
         models = [Handlers(), Handlers()]
         for type_, count in self.functions.items():
             # A function for a type that the filter excludes is rejected.
@@ -98,17 +100,17 @@ class _Replica:
     error: CheckpointError | None = None
 
     async def run(self, task_status: trio.TaskStatus[None]) -> None:
-        started = task_status.started
+        has_started = False
         try:
             async with run_listeners(self.listener):
-                started()
-                started = None
+                task_status.started()
+                has_started = True
                 await self.stop.wait()
         except CheckpointError as error:
             self.error = error
         self.ended.set()
-        if started is not None:
-            started()
+        if not has_started:
+            task_status.started()
 
     async def end(self) -> None:
         self.stop.set()
@@ -203,7 +205,7 @@ class _GapDay(Day):
                 raise NameError
 
         store = SqliteCheckpoints(self._path, setup=_SETUP, run_sync=run_inline)
-        options = {"standby": True, "on_error": DeadLetter(), "batch": self._random.choice((None, 10))}
+        options: dict[str, Any] = {"standby": True, "on_error": DeadLetter(), "batch": self._random.choice((None, 10))}
         handlers = release.make_handlers(apply)
         return Listener(self._conn, ALL, handlers, name="sales", filter=release.filter, checkpoints=store, **options)
 
@@ -214,7 +216,7 @@ class _GapDay(Day):
 
     def _find_missing(
         self, release: _Release, written: list[tuple[str, int, str]], *, any_filter: bool = False
-    ) -> list:
+    ) -> list[tuple[int, str, int]]:
         with closing(sqlite3.connect(self._path)) as db:
             rows = Counter(db.execute("SELECT * FROM applied"))
             waiting = set(db.execute("SELECT stream, event_number FROM trio_extreme_dead_letters"))

@@ -52,7 +52,7 @@ def filters_of(coverage: Coverage, checkpoint: Position) -> list[EarlierFilter]:
 def has_passed(filters: Iterable[EarlierFilter], event: Event) -> bool:
     """Return whether an event was selected by a filter of its time."""
     checkpoint = event.checkpoint
-    return any(checkpoint <= each.until and _selector(each.filter)(event) for each in filters)  # type: ignore[operator]
+    return any(checkpoint <= each.until and _selector(each.filter)(event) for each in filters)
 
 
 def keep_needed(filters: Iterable[EarlierFilter], present: Filter | None) -> tuple[EarlierFilter, ...]:
