@@ -160,7 +160,6 @@ def test_an_error_of_the_handler_makes_a_dead_letter(tmp_path, django, conn):
 def test_an_error_of_the_listener_ends_the_command(tmp_path, django, conn):
     migrate(django)
     with closing(sqlite3.connect(tmp_path / "shop.db", isolation_level=None)) as db:
-        db.execute("CREATE TABLE trio_extreme_checkpoints (name TEXT PRIMARY KEY, checkpoint TEXT NOT NULL)")
         db.execute("INSERT INTO trio_extreme_checkpoints VALUES ('sales', 'nonsense')")
     with django("count_sales") as command:
         assert command.process.wait(TIMEOUT) == 1

@@ -150,7 +150,7 @@ async def listen(conn, stream, handle, **options):
             nursery.cancel_scope.cancel()
 
 
-async def run_listeners(conn, checkpoints):
+async def run_listeners(conn, checkpoints, *, has_version=False):
     """Run each listener to the end. Return the types of our events that it got, which a database also gets."""
     found = {}
     for name, (stream, options) in LISTENERS.items():
@@ -162,7 +162,10 @@ async def run_listeners(conn, checkpoints):
                 if db is not None:
                     await db.execute(f"INSERT INTO handled VALUES ('{name}', '{event.type}')")  # noqa: S608 - our names
 
-        await listen(conn, stream, handle, checkpoints=checkpoints, name=name, **options)
+        # A store with a version rejects END. The stream other than the log is empty at the first start.
+        is_rejected = has_version and options.get("start") is END
+        chosen = {"start": await conn.head() if stream == ALL else START} if is_rejected else options
+        await listen(conn, stream, handle, checkpoints=checkpoints, name=name, **chosen)
     return found
 
 
@@ -207,7 +210,7 @@ def versioned_store(dsn):
 
 async def store_version(conn, folder):
     with running_postgres() as server:
-        await run_listeners(conn, versioned_store(server.dsn))
+        await run_listeners(conn, versioned_store(server.dsn), has_version=True)
         await dump(server, folder / "version.sql")
 
 
