@@ -290,6 +290,14 @@ async def test_an_old_replica_survives_a_patch_and_opens_the_gap_again(shop, lat
     await shop.is_stopped("'Returned'", "Sold Returned")
 
 
+async def test_a_listener_does_not_take_accepted_gaps_for_the_work_of_a_rival(shop):
+    async with running(old := shop.release("Sold", "stock-1")):
+        await old.reached(await shop.write("Sold 1"))
+        await shop.release("Sold Returned", "stock-1").accept_gaps()
+        await old.reached(await shop.write("Sold 1"))
+    assert shop.model.rows() == [1, 1]
+
+
 async def test_an_old_replica_that_runs_after_a_rebuild_opens_the_gap_again(shop, late):
     await shop.release("Sold Returned").rebuild(shop.clear)
     await shop.deploy()
