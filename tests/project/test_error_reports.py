@@ -2,12 +2,12 @@
 
 import pickle
 import ssl
-import sys
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
+from importlib import import_module
 from importlib.util import find_spec
 from traceback import walk_tb
 
@@ -541,7 +541,8 @@ def test_invalid_arguments_of_a_store(make):
 
 def test_a_pickled_store_whose_driver_is_missing(monkeypatch):
     stored = pickle.dumps(te.PostgresCheckpoints(f"postgresql://shop:{PASSWORD}@db/shop"))
-    monkeypatch.setitem(sys.modules, "trio_extreme.checkpoints.drivers.psycopg", None)
+    # This process has already resolved the lazy import of the driver.
+    monkeypatch.setattr(te.PostgresCheckpoints, "_import_driver", lambda _: import_module("missing_driver"))
     with reported(ImportError):
         pickle.loads(stored)  # noqa: S301 - the test's own
 

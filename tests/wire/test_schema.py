@@ -167,7 +167,7 @@ def test_no_other_clients_messages_can_collide_with_ours():
 
 def test_pure_python_protobuf_is_warned_of():
     environment = os.environ | {"PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python"}
-    program = [sys.executable, "-W", "error::RuntimeWarning", "-c", "import trio_extreme"]
+    program = [sys.executable, "-W", "error::RuntimeWarning", "-c", "from trio_extreme import open_connection"]
     ended = subprocess.run(program, env=environment, capture_output=True, text=True, check=False)
     assert ended.returncode == 1
     assert "protobuf runs in pure Python" in ended.stderr
