@@ -7,7 +7,18 @@ from inspect import isawaitable
 
 import trio
 
-from trio_extreme import CaughtUp, Event, LogEvent, NakAction, NewEvent, Position, TrioExtremeError, WriteResult
+from trio_extreme import (
+    CaughtUp,
+    CheckpointError,
+    Event,
+    LogEvent,
+    NakAction,
+    NewEvent,
+    Position,
+    ServerError,
+    TrioExtremeError,
+    WriteResult,
+)
 
 _FREE = {r"Position\(.*?\)": "POS", r"problem='.*'": "problem"}
 _ATTRIBUTES = ("stream", "right", "actual", "last_number")
@@ -22,7 +33,9 @@ async def outcome(value):
         if isinstance(value, AsyncIterable):
             return [item async for item in value]
     except TrioExtremeError as error:
-        return error
+        # The files have the server's refusal, from which a subscription concludes that this is another log.
+        is_conclusion = isinstance(error, CheckpointError) and isinstance(error.__cause__, ServerError)
+        return error.__cause__ if is_conclusion else error
     return value
 
 

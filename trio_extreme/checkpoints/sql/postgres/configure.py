@@ -4,16 +4,14 @@
 `setup`, as PREPARE does. So a connection that runs `setup` gets the settings first, and all of `configure` afterwards.
 """
 
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from trio_extreme.checkpoints.drivers.base import Connection, Status
 from trio_extreme.checkpoints.sql.errors import code_of
 from trio_extreme.checkpoints.sql.postgres import tables
 from trio_extreme.checkpoints.sql.tokens import split_statements
 from trio_extreme.errors import InvalidArgument
-
-if TYPE_CHECKING:
-    from trio_extreme.checkpoints.drivers.psycopg import driver
+lazy from trio_extreme.checkpoints.drivers.psycopg import driver
 
 _UNKNOWN_NAME = ("3F000", "42P01", "42703", "42704", "42883")
 """The errors for a schema, table, column, type or function that does not exist."""
