@@ -32,7 +32,7 @@ FOUND_BY = {
     "acked_by_the_targets_id": 19,
     "acked_with_the_groups_name": 0,
     "acks_lost_on_leaving": 95,
-    "acked_over_the_next_session": 151,
+    "acked_over_the_next_session": 54,
     "limiter_leaks_with_each_reconnect": 0,
     "join_cancelled_before_its_answer": 0,
     "late_confirmation_ignored": 4,
@@ -52,7 +52,7 @@ FOUND_BY = {
     "silence_not_noticed": 0,
     "limiter_leaks_on_cancellation": 0,
     "id_used_again": 0,
-    "queue_lost_with_its_session": 1,
+    "queue_lost_with_its_session": 0,
     "last_come_first_sent": 0,
     "no_second_read": 1,
     "ended_by_chance": 0,
@@ -74,7 +74,7 @@ FOUND_BY = {
     "committed_in_doubt": 23,
     "any_commit_sent_again": 8,
     "written_to_a_transaction_twice": 104,
-    "sent_for_the_cancelled": 0,
+    "sent_for_the_cancelled": 1,
     "doubt_forgotten": 5,
 }
 """The seed that finds each planted bug."""

@@ -260,7 +260,8 @@ class ReturnedEvents:
                     if event.id_bytes in places:
                         if (place := self._place(event)) != places[event.id_bytes]:
                             shared.add(event.id_bytes)
-                        if not backwards and left.pop(place, None):
+                        if not backwards and place in left:
+                            del left[place]
                             count = size = 0
                     if self._is_far(count, size):
                         return
