@@ -212,18 +212,18 @@ class ReturnedEvents:
             self._unseen_after.clear()
 
     async def _read_unseen(self, last: _Place) -> None:
-        count = size = 0
+        """Read at most a window of events, whatever their size, because the server has sent that many."""
+        count = 0
         async with self._read(last if self._stream == ALL else last + 1) as reader:
             async for event in reader:
                 count += 1
-                size += len(event.data) + len(event.metadata)
                 place = self._place(event)
                 if place > last and not (place in self._saved or place in self._unsettled or place in self._at_risk):
                     # The settings of the group are unknown, so the default decides about a link.
                     has_link = event.type == LINK_TYPE and self._stream != ALL
                     unseen = _Returned(event.id_bytes, f"{event.stream}/{event.number}", 0, has_link, is_unseen=True)
                     self._unchecked.setdefault(place, unseen)
-                if self._is_far(count, size):
+                if count > self._nearby:
                     return
 
     async def _drop_if_filtered(self) -> None:  # noqa: ASYNC910 - mostly there is nothing to ask
@@ -241,9 +241,6 @@ class ReturnedEvents:
         )
         for place in unseen:
             self._at_risk.pop(place, None)
-
-    def _is_far(self, count: int, size: int) -> bool:
-        return count > self._nearby or size > self._engine.settings.buffer_bytes
 
     async def _search(self, events: Mapping[_Place, _Returned]) -> None:  # noqa: ASYNC910 - only with events
         """Check these events. Those that are close together share their reads."""
@@ -263,7 +260,7 @@ class ReturnedEvents:
                         if not backwards and place in left:
                             del left[place]
                             count = size = 0
-                    if self._is_far(count, size):
+                    if count > self._nearby or size > self._engine.settings.buffer_bytes:
                         return
 
         while left:
