@@ -118,10 +118,7 @@ async def _listen(conn: Any, store: Any, sql: str | None = None, batch: int | No
 
     handlers = api.Handlers()
     handlers.on(Sold)(count if sql else stop_at_the_end)
-    name = uuid4().hex
-    # In PostgreSQL, the earlier runs have left their checkpoints and their rows.
-    adds_to = {name: ["sales"] if sql else []}
-    await api.Listener(conn, STREAM, handlers, checkpoints=store, name=name, adds_to=adds_to, batch=batch).run()
+    await api.Listener(conn, STREAM, handlers, checkpoints=store, name=uuid4().hex, batch=batch).run()
 
 
 def _on_trio(work: Callable[[Connection], Awaitable[None]], places: Places, times: Times) -> None:
@@ -145,7 +142,8 @@ def _on_asyncio(work: Callable[[aio.Connection], Awaitable[None]], places: Place
 
 
 def _rebuild_postgres(places: Places, times: Times) -> None:
-    store = PostgresCheckpoints(places.dsn, setup=_SETUP)
+    # The checkpoint of an earlier run in the same schema would make this listener look renamed.
+    store = PostgresCheckpoints(places.dsn, setup=_SETUP, schema=f"run_{uuid4().hex}")
     _on_asyncio(partial(_listen, store=store, sql=_COUNT, batch=500), places, times)
 
 
