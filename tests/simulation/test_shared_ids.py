@@ -8,8 +8,8 @@ from tests.simulation.shared_ids import simulate_shared_ids
 
 pytestmark = pytest.mark.slow
 
-FEW = [*range(8), 13, 85]
-"""The last two lost events that were sent during the last round trip of a consumer. In 85, those were large."""
+FEW = [*range(8), 13, 85, 461]
+"""13 and 85 lost the events of a consumer's last round trip, and 461 those of a join that a stop had not waited for."""
 
 
 @pytest.mark.parametrize("seeds", [FEW, pytest.param(range(150), marks=pytest.mark.long)], ids=len)

@@ -137,6 +137,8 @@ class Joins:
         answered = trio.Event()
         seconds = max(0.0, sent + JOIN_LIFE - trio.current_time())
         session.wind_up(partial(self._leave_when_answered, call, answered), seconds=seconds)
+        if isinstance(request := self._exchange.request, PendingSubscription) and request.mailbox.returns is not None:
+            request.mailbox.returns.expect_join(answered)
         # If a later join was answered, this one was probably dropped.
         if sent >= self._answered or call.bytes_received:
             session.wind_up(answered.wait, group=self._group, seconds=LAST_WAIT)

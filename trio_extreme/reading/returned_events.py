@@ -36,6 +36,9 @@ NEARBY = 1000
 
 _RETRY_DELAY = 1.0
 
+_JOIN_TIME = 3.0
+"""Seconds after which a join that was given up counts as dropped by a starting server."""
+
 _MAX_LOGGED = 1000
 """The most events that one message names."""
 
@@ -93,6 +96,7 @@ class ReturnedEvents:
         self._unsettled: dict[_Place, _Returned] = {}
         # The last events that were handed out and acked. Handing them out at each return could starve the others.
         self._saved: dict[_Place, None] = {}
+        self._joins: list[tuple[trio.Event, float]] = []
         self._wanted = trio.lowlevel.ParkingLot()
         self._scope = trio.CancelScope()
 
@@ -114,6 +118,10 @@ class ReturnedEvents:
         """Note that the events after this one may have been sent to a consumer that has left. `check` has to follow."""
         if self.is_open:
             self._unseen_after.append(last)
+
+    def expect_join(self, answered: trio.Event) -> None:
+        """Let a check wait a moment for a join that was given up, because the group may have sent events to it."""
+        self._joins.append((answered, trio.current_time() + _JOIN_TIME))
 
     def check(self) -> None:
         """Begin to look for events at risk, including those that are still on their way to a consumer that leaves."""
@@ -170,6 +178,10 @@ class ReturnedEvents:
             with scope:
                 while True:
                     await trio.lowlevel.checkpoint()
+                    while self._joins:
+                        answered, deadline = self._joins.pop()
+                        with trio.move_on_at(deadline):
+                            await answered.wait()
                     if (session := self._engine.current.alive) is not None:
                         await session.consumers_left(self._group)
                     if not (self._unchecked or self._at_risk or self._unseen_after):
