@@ -8,8 +8,8 @@ from tests.simulation.shared_ids import simulate_shared_ids
 
 pytestmark = pytest.mark.slow
 
-FEW = [*range(8), 13, 85, 461]
-"""13 and 85 lost the events of a consumer's last round trip, and 461 those of a join that a stop had not waited for."""
+FEW = [*range(8), 13, 85, 360, 461]
+"""13, 85 and 360 lost the events of a consumer's last round trip, and 461 those of a join that came late."""
 
 
 @pytest.mark.parametrize("seeds", [FEW, pytest.param(range(150), marks=pytest.mark.long)], ids=len)

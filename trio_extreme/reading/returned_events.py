@@ -6,7 +6,8 @@ consumer, where only a read of the stream finds it. Each `PersistentBuffer` has 
 
 Rule 1: an event is returned if it has reached a consumer that leaves of its own accord, and was not handled. That
 includes the events that arrive while it leaves, and those of a spare join. Over gRPC, the events of the last round trip
-never arrive, so all that were written meanwhile count as returned. They are *unseen*.
+never arrive, so all that were written meanwhile count as returned. They are *unseen*. So are the next two windows of a
+backlog if a returned event shares its id: the other event's ack makes room for one more event.
 Rule 2: a returned event is *at risk* if a nearby event has its id. It is then handed out after all, although the group
 may deliver it again. Its ack is not sent, because that could count for the other event.
 Rule 3: only the id and the place of a returned event are kept, because a full buffer is one reason to leave.
@@ -76,6 +77,7 @@ class ReturnedEvents:
         self._stream = group[0]
         self._name = f"group {group[1]!r} of stream {group[0]!r}"
         self._credentials = credentials
+        self._in_flight = in_flight
         self._nearby = max(NEARBY, in_flight)
         self._lease = lease
         self._on_change = on_change
@@ -194,9 +196,13 @@ class ReturnedEvents:
     async def _try_to_save(self) -> None:
         try:
             while self._unseen_after:
-                await self._read_unseen(self._unseen_after[0])
+                await self._read_unseen(self._unseen_after[0], self._nearby)
                 del self._unseen_after[0]
+            received = [place for place, each in (self._unchecked | self._at_risk).items() if not each.is_unseen]
             await self._search(dict(self._unchecked))
+            if self._engine.settings.grpc and any(place in self._at_risk for place in received):
+                await self._read_unseen(max(received), 2 * self._in_flight)
+                await self._search(dict(self._unchecked))
             await self._drop_if_filtered()
             if self._at_risk:
                 self.has_found_shared_ids = True
@@ -223,8 +229,8 @@ class ReturnedEvents:
             self._at_risk.clear()
             self._unseen_after.clear()
 
-    async def _read_unseen(self, last: _Place) -> None:
-        """Read at most a window of events, whatever their size, because the server has sent that many."""
+    async def _read_unseen(self, last: _Place, limit: int) -> None:
+        """Read up to `limit` events, whatever their size, because the server may have sent that many."""
         count = 0
         async with self._read(last if self._stream == ALL else last + 1) as reader:
             async for event in reader:
@@ -235,7 +241,7 @@ class ReturnedEvents:
                     has_link = event.type == LINK_TYPE and self._stream != ALL
                     unseen = _Returned(event.id_bytes, f"{event.stream}/{event.number}", 0, has_link, is_unseen=True)
                     self._unchecked.setdefault(place, unseen)
-                if count > self._nearby:
+                if count > limit:
                     return
 
     async def _drop_if_filtered(self) -> None:  # noqa: ASYNC910 - mostly there is nothing to ask

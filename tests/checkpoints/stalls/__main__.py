@@ -189,6 +189,8 @@ def start_servers(jobs, has_pgbouncer):
 def import_once():
     """Spare each forked process the time of the imports."""
     names = [module.name for module in pkgutil.walk_packages(te.__path__, "trio_extreme.") if "__" not in module.name]
+    # Django's models can be imported only after `django.setup()`.
+    names = [name for name in names if not name.startswith("trio_extreme.django.")]
     names += ["asyncpg", "sqlalchemy.ext.asyncio", "sqlalchemy.dialects.postgresql", "django.urls", "django.utils.log"]
     for name in names:
         with suppress(ImportError):
