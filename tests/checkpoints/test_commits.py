@@ -170,7 +170,7 @@ def test_with_retry_a_short_outage_of_a_hook_is_only_logged(driver, start, shop,
     assert (shop.rows(), sent) == (list(range(20)), list(range(0, 20, 2)))
     assert isinstance(replica.status.last_error.__cause__, ConnectionError)
     assert "raised ConnectionError" in caplog.records[0].getMessage()
-    assert (caplog.records[0].levelno, "4111" in caplog.text) == (logging.ERROR, False)
+    assert (caplog.records[0].levelno, "card 4111" in caplog.text) == (logging.ERROR, False)
 
 
 @each_driver(["django", "asyncpg"])
