@@ -12,6 +12,9 @@ from trio_extreme import ALL, END, InvalidArgument, NakAction, PersistentSetting
 
 pytestmark = pytest.mark.slow
 
+PROMPT_CHECKPOINT = {"minCheckPointCount": 1}
+"""The one default that the remedy keeps: with kurrentdbclient's 10, a quiet group repeats events after a restart."""
+
 
 @pytest.fixture
 def settings_of(official):
@@ -57,7 +60,9 @@ def test_the_default_settings(official, conn, settings_of):
     official.create_subscription_to_stream("theirs", "orders")
     conn.create_persistent("orders", "ours")
     conn.create_persistent("orders", "remedied", row.remedy())
-    row.check(theirs=settings_of("theirs"), ours=settings_of("ours"), remedied=settings_of("remedied"))
+    row.check(
+        theirs=settings_of("theirs") | PROMPT_CHECKPOINT, ours=settings_of("ours"), remedied=settings_of("remedied")
+    )
 
 
 def test_the_default_strategy_keeps_the_order(store, official, conn):
@@ -90,7 +95,7 @@ def test_other_settings(official, conn, settings_of):
     for name, (theirs, ours) in cases.items():
         official.create_subscription_to_stream(f"theirs-{name}", "orders", **theirs)
         conn.ensure_persistent("orders", f"ours-{name}", old_settings().replace(**ours))
-        assert settings_of(f"ours-{name}") == settings_of(f"theirs-{name}"), name
+        assert settings_of(f"ours-{name}") == settings_of(f"theirs-{name}") | PROMPT_CHECKPOINT, name
 
 
 def test_a_group_that_starts_at_the_end(store, official, conn):
