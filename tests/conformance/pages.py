@@ -22,7 +22,7 @@ from trio_extreme.wire.commands import MESSAGES, Command, decode_payload
 from trio_extreme.wire.framing import FrameBuffer, encode_frame
 
 _STREAM = "rec-000000-orders"
-_FROM_START = PersistentSettings(start_from=0, resolve_link_tos=False)
+_FROM_START = PersistentSettings(start_from=0, resolve_link_tos=False, checkpoint_min_count=10)
 _CORRELATION = b"the one consumer"
 _COMPARED_HEADERS = ("content-type", "location", "www-authenticate")
 _LENGTH_REQUIRED = 411
