@@ -288,7 +288,7 @@ async def test_a_checkpoint_that_is_deleted_together_with_the_rows(mock_clock, p
 
 async def test_a_listener_that_was_renamed_by_mistake(service):
     await service.work()
-    await refused(service.listener(name="typo"), "pass name='balances'")
+    await refused(service.listener(name="typo"), "the checkpoint 'balances', which this program does not use")
     await service.check(name="balances")
 
 

@@ -50,7 +50,13 @@ def test_in_another_place_a_listener_begins_at_its_start(start, append, dsn, tmp
     old.stop()
     unhandled = append()
     store = PostgresCheckpoints(dsn, schema="blue") if change == "schema" else SqliteCheckpoints(tmp_path / "new.db")
-    new = start(note, store=store, start=first)
+    options = {}
+    if (change, first) == ("schema", START):
+        # It looks like a mailer whose store has moved, until the program declares it as new.
+        assert "pass adds_to={'people': []}" in str(start(note, store=store, start=first).until_failed())
+        assert len(handled) <= 1
+        options = {"adds_to": {"people": []}}
+    new = start(note, store=store, start=first, **options)
     new.until_at(unhandled)
     new.until_at(append())
     assert handled == expected

@@ -10,6 +10,8 @@ import trio_extreme
 PACKAGE = Path(trio_extreme.__file__).parent
 PUBLIC = ["__main__", "aio", "blocking", "checkpoints.django", "checkpoints.sqlalchemy", "telemetry", "testing"]
 PUBLIC += ["former_pickles", "testing.aio", "testing.blocking"]
+# Django imports the modules of an app by their names.
+PUBLIC += ["django.apps", "django.models", "django.migrations.0001_initial"]
 
 
 def found_from(*modules):

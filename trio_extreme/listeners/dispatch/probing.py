@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from inspect import isfunction
 from typing import Any
 
-from trio_extreme.checkpoints.django import DjangoCheckpoints
 from trio_extreme.checkpoints.sql.first_pass import Probe
 from trio_extreme.listeners.dispatch.options import ListenerOptions
 from trio_extreme.listeners.gaps.functions import Functions
@@ -27,12 +26,12 @@ async def deliver_probes(
     """Deliver events while the probe is pending, and return the others. Raises `CheckpointError` if it fails."""
     handle = options.handle
     functions = Functions(handle)
+    store: Any = options.renames.store
     first_pass = options.renames.first_pass
     assert first_pass is not None
     while events and first_pass.probe is Probe.PENDING and events[0].checkpoint <= first_pass.limit:
         count = next((index for index, event in enumerate(events) if functions.most(event)), len(events))
-        # Django's models reach the transaction without `db`.
-        if not count and not isinstance(options.renames.store, DjangoCheckpoints) and _ignores_db(handle):
+        if not count and store._needs_db_to_write and _ignores_db(handle):
             raise first_pass.refuse([])
         run.progress.probe = None if count else first_pass
         try:
