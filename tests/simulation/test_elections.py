@@ -57,7 +57,9 @@ def test_believing_the_denial_of_a_starting_node_is_found_within_two_hundred_see
         return day.counts[start] and any("AccessDenied" in problem for problem in day.problems)
 
     with bugs_clusters.denial_at_start_believed():
-        seed = next((seed for seed in range(1, 200, 2) if is_found(simulate_elections(seed))), None)
+        # The first two seeds are known to find it. The whole search takes a minute.
+        seeds = [17, 193, *range(1, 200, 2)]
+        seed = next((seed for seed in seeds if is_found(simulate_elections(seed))), None)
     assert seed is not None
     run_days([seed])
 

@@ -31,8 +31,10 @@ async def test_without_catch_up_a_replica_serves_incomplete_tables(dsn, monkeypa
     assert "incomplete" in (await simulate_versions(16, dsn)).problems
 
 
-async def test_with_a_forgotten_number_the_tables_are_wrong(dsn, monkeypatch):
+async def test_with_a_forgotten_number_and_without_the_check_for_gaps_the_tables_are_wrong(dsn, monkeypatch):
     monkeypatch.setattr(versions, "make_release", partial(Release, number="1"))
+    monkeypatch.setattr("trio_extreme.listeners.gaps.check.GapCheck.needs", lambda *_: False)
+    monkeypatch.setattr("trio_extreme.listeners.gaps.check.GapCheck._refuse_types", lambda *_: None)
     # This history changes a handler and the filter. The listener would refuse another stream or table, and the release
     # step may refuse the dead letters of a new handler.
     assert "wrong" in (await simulate_versions(59, dsn)).problems
