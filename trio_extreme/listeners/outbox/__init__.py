@@ -1,0 +1,1 @@
+"""`Outbox`: a listener for side effects, whose progress is in the event store."""
