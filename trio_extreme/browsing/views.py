@@ -207,6 +207,10 @@ class Views:
         """Return the listeners of the store, and their failed events."""
         return {"partitions": None} if self._store is None else await listeners.describe(self._store)
 
+    async def outboxes(self, _: Mapping[str, str]) -> dict[str, Any]:
+        """Return the outboxes of the server."""
+        return {"outboxes": await listeners.describe_outboxes(self._connection)}
+
     async def metadata(self, query: Mapping[str, str]) -> dict[str, Any]:
         """Return the limits and rights of the stream `name`."""
         return await metadata.describe(self._connection, required(query, "name"))

@@ -1,8 +1,8 @@
 """Rejects a copy that would damage the target, before it writes any event. `copier.py` calls it at each start.
 
 A copy is rejected if both addresses lead to one server, or if the target was filled from another source, with another
-selection of streams or with other options. Otherwise it is noted in the progress record on the target
-(`state/record.py`).
+selection of streams or with other options, or if it would break an outbox. Otherwise it is noted in the progress
+record on the target (`state/record.py`).
 """
 
 from collections.abc import Callable
@@ -11,6 +11,7 @@ from functools import partial
 
 from trio_extreme.client.connection import Connection
 from trio_extreme.copying.calls import run_concurrently
+from trio_extreme.copying.consumers.outboxes import OutboxCheck
 from trio_extreme.copying.numbers import GAPS
 from trio_extreme.copying.projections.inputs import warn_of_lost_input
 from trio_extreme.copying.reading.backup import Backup
@@ -111,6 +112,11 @@ class Admission:
         entry.selection = str(self.selection)
         entry.renumber = self.renumber
         entry.ordered &= self.keep_order
+        if found := await OutboxCheck(pair.source, self.selection, entry).find_problem():
+            # A backup cannot be changed, and must always be restorable.
+            if not isinstance(pair.source, Backup):
+                raise CopyStopped(*found)
+            self.notice(found[0])
         await self._warn(pair, entry)
         if is_new:
             await self._announce_placeholders(pair)

@@ -8,11 +8,12 @@ a record has lost it, and any other is new.
 from collections.abc import Callable, Mapping
 from dataclasses import astuple, dataclass, fields, replace
 from functools import cached_property
+from shlex import quote
 from typing import Any, NamedTuple, Self
 
 from trio_extreme.checkpoints.texts import from_text
 from trio_extreme.client.connection import Connection
-from trio_extreme.errors import CheckpointError, StreamDeleted, WrongExpectedVersion
+from trio_extreme.errors import AccessDenied, CheckpointError, StreamDeleted, WrongExpectedVersion
 from trio_extreme.model.events import TOMBSTONE_TYPE, Event, RecordedEvent
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.metadata import StreamMetadata
@@ -191,6 +192,10 @@ class StoredRecord:
         except WrongExpectedVersion, StreamDeleted:
             await self.read()  # noqa: ASYNC120 - the error is handled
             return False
+        except AccessDenied as error:
+            grant = f"trio-extreme meta set --write-metadata GROUP -- {quote(self.stream)}"
+            error.add_note(f"An outbox keeps its progress in that metadata. As an admin, run: {grant}")
+            raise
         self.found = record
         self.metadata = new.replace(version=written.last)
         return True
