@@ -88,6 +88,7 @@ def _parser() -> argparse.ArgumentParser:
         ("gaps", "days of a read model whose handlers and filters change in place"),
         ("ids", "days of a group whose events share ids and have mixed sizes, through deploys"),
         ("listen", "days of listeners"),
+        ("outbox", "days of an outbox in two replicas, through deploys, crashes and lost connections"),
         ("restore", "days of listeners whose server is restored from an older backup"),
         ("proxy", "days behind a proxy, whose server restarts, freezes, is upgraded or is restored"),
         ("recreate", "days on which soft-deleted streams are recreated, over both protocols"),

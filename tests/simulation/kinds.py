@@ -10,6 +10,7 @@ from tests.simulation.deploys import simulate_deploys
 from tests.simulation.elections import simulate_elections
 from tests.simulation.gaps import simulate_gaps
 from tests.simulation.listening import simulate_listeners
+from tests.simulation.outboxes import simulate_outbox
 from tests.simulation.proxied import simulate_proxy
 from tests.simulation.recreations import simulate_recreations
 from tests.simulation.restores import simulate_restores
@@ -25,6 +26,7 @@ OTHER_DAYS = {
     "gaps": simulate_gaps,
     "ids": simulate_shared_ids,
     "listen": simulate_listeners,
+    "outbox": simulate_outbox,
     "restore": simulate_restores,
     "proxy": simulate_proxy,
     "recreate": simulate_recreations,
