@@ -34,7 +34,7 @@ _Job = Callable[[], Awaitable[None]]
 def _bind(
     classes: Classes, listeners: Sequence[Any], grace: float, start_timeout: float
 ) -> tuple[BlockRunner, RunningListeners, Wrapper]:
-    kinds = tuple(classes[name] for name in ("Listener", "GroupListener", "FanoutListener", "Outbox"))
+    kinds = tuple(classes[name] for name in ("Listener", "GroupListener", "FanoutListener", "Outbox", "Deadlines"))
     for listener in listeners:
         if not isinstance(listener, kinds):
             kind = f"{type(listener).__module__}.{type(listener).__name__}"

@@ -31,7 +31,7 @@ class Request(NamedTuple):
 
     def command_for(self, database: Database) -> str:
         words = ["trio-extreme listeners", database.flag + self.server_flag, self.action]
-        if self.action == "discard" and not self.arguments:
+        if self.action in ("discard", "fire", "drop") and not self.arguments:
             words.append("--all")
         if self.yes:
             words.append("--yes")
@@ -84,7 +84,7 @@ async def _choose_version(
         return None
     name_other_schemas(sorted(set(schemas) - {version.schema for version in versions}))
     running = [version for version in candidates if version.is_running]
-    if request.action == "dead-letters" and len(running) == 1:
+    if request.action in ("dead-letters", "deadlines") and len(running) == 1:
         (only,) = running
         notice(f"listener {request.name!r} runs in the version {only.schema}")
         return in_schema(database, only.schema), only.overview

@@ -1,7 +1,8 @@
 """Gives a listener's rows another name, or moves them to another schema, for `trio-extreme listeners`.
 
 Rule 1: both the old and the new name are locked, so that no listener runs under either.
-Rule 2: the checkpoints of all partitions, the marker of `translate` and the dead letters move in one transaction.
+Rule 2: the checkpoints of all partitions, the marker of `translate`, the dead letters and the index of deadlines move
+in one transaction.
 Rule 3: no checkpoint and no dead letter is overwritten. A removed listener leaves a marker, and a reduced number of
 partitions leaves empty rows. Those describe no checkpoint, and are replaced. So is the checkpoint of a listener that
 was started under the new name too early, and has written to no table.
@@ -11,6 +12,7 @@ from typing import Any
 
 from trio_extreme.checkpoints.row_names import FIRST_PASS, owner_of
 from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable
+from trio_extreme.checkpoints.sql.deadlines import DeadlineTable
 from trio_extreme.checkpoints.sql.first_pass import Probe, Record
 from trio_extreme.checkpoints.sql.session import Session
 from trio_extreme.checkpoints.sql.store import SqlCheckpoints
@@ -32,6 +34,9 @@ async def transfer_listener(store: SqlCheckpoints[Any], name: str, to_store: Sql
         letters, to_letters = DeadLetterTable(session), DeadLetterTable(destination)
         if await letters.count() and not await to_letters.exists():
             await to_letters.create()
+        deadlines, to_deadlines = DeadlineTable(session), DeadlineTable(destination)
+        if has_deadlines := await deadlines.has_index():
+            await to_deadlines.create()
         async with session.open_transaction(None):
             # This waits for a `rebuild` or a `discard`, which do not take the listener's lock.
             await session.lock_checkpoint(name)
@@ -42,6 +47,8 @@ async def transfer_listener(store: SqlCheckpoints[Any], name: str, to_store: Sql
                 await session.execute(f"DELETE FROM {destination.table} WHERE name = %s", row)  # noqa: S608 - our table
             for row in rows:
                 await _move_row(session, row, destination.table, to_name + row.removeprefix(name))
+            if has_deadlines:
+                await deadlines.move_to(to_deadlines)
             return await letters.move_to(to_letters)
 
 
