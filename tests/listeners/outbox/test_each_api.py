@@ -1,9 +1,13 @@
 """An `Outbox` on Trio, under asyncio and in blocking code."""
 
 import pytest
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from tests.support.apis import each_api, handle_until
 from trio_extreme import END, NewEvent, SqliteCheckpoints, idempotency_key
+from trio_extreme.telemetry import instrument
 from trio_extreme.testing import serve_event_store
 
 pytestmark = each_api
@@ -33,6 +37,7 @@ def test_it_handles_new_events(face, settings):
             mailer = face.module.Outbox(conn, "email", handlers)
             async with face.block(face.module.run_listeners(mailer)) as running:
                 await face.do(conn.append("order-2", [placed(2), NewEvent.json("Paid", 2)]))
+                await face.do(mailer.catch_up())
                 await face.do(running.settle())
                 assert await face.do(mailer.pause()) is not None
                 written = await face.do(conn.append("order-3", placed(3)))
@@ -66,3 +71,24 @@ def test_it_takes_over_from_a_listener_and_hands_back(face, settings, path):
 
     face.run(main())
     assert sent == [0, 1, 2, 3]
+
+
+def test_a_mail_has_one_span_in_the_trace_of_its_event_and_the_records_have_none(face, settings):
+    async def send(_): ...
+
+    async def main():
+        async with face.block(face.module.open_connection(settings)) as plain:
+            conn = instrument(plain, tracer_provider=provider)
+            handlers = face.module.Handlers()
+            handlers.on("Placed")(face.function(send))
+            first, second = (face.module.Outbox(conn, "email", conn.traced(handlers)) for _ in range(2))
+            async with face.block(face.module.run_listeners(first)), face.block(face.module.run_listeners(second)):
+                written = await face.do(conn.append("order-1", [placed(1), NewEvent("Paid")]))
+                for outbox in (first, second):
+                    await face.do(outbox.reached(written))
+
+    provider, exporter = TracerProvider(), InMemorySpanExporter()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    face.run(main())
+    spans = exporter.get_finished_spans()
+    assert (len(spans), len({span.context.trace_id for span in spans})) == (2, 1)

@@ -109,7 +109,7 @@ async def test_appends_excuse_neither_a_query_that_never_changes_nor_a_store_tha
     ("change", "problem"),
     [
         ({"make_listener": None}, "make_listener must"),
-        ({"make_listener": lambda conn: None}, "a Listener or a GroupListener"),
+        ({"make_listener": lambda conn: None}, "a Listener, a GroupListener or an Outbox"),
         ({"events": [NewEvent("Placed")]}, "a pair"),
         ({"events": orders(1) * 2}, "twice"),
         ({"events": []}, "gets 0 of"),

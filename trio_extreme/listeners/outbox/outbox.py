@@ -79,6 +79,7 @@ class Outbox:
             return turns.take(event)
 
         self._conn = conn
+        self._handle = handle
         self._name = as_str(name)
         self._listener = _OutboxListener(
             # On a traced connection, each claim and each poll would be a span.
@@ -136,6 +137,10 @@ class Outbox:
         if the outbox ends before.
         """
         await self._listener.reached(written)
+
+    async def catch_up(self) -> None:
+        """Wait until any replica has handled the events that exist, like `Listener.catch_up`."""
+        await self._listener.catch_up()
 
     def _for_service(self) -> Supervised:
         return self._listener._for_service()
