@@ -62,7 +62,16 @@ def identify(id: str | UUID | None, cause: RecordedEvent | None, purpose: str | 
 
 def command_key(stream: str, identity: tuple[str, ...]) -> bytes:
     """Return the bytes with which `id_bytes` begins in all events of a command."""
-    key = bytearray(_digest(stream.encode(), *map(str.encode, identity))[:_KEY_SIZE])
+    return _as_key(_digest(stream.encode(), *map(str.encode, identity)))
+
+
+def random_key() -> bytes:
+    """Return the key of a command that no later call can repeat."""
+    return _as_key(randbits(8 * _KEY_SIZE).to_bytes(_KEY_SIZE))
+
+
+def _as_key(data: bytes) -> bytes:
+    key = bytearray(data[:_KEY_SIZE])
     key[7] = key[7] & 0x0F | _VERSION
     key[8] = key[8] & 0x3F | _VARIANT
     return bytes(key)

@@ -47,10 +47,8 @@ async def fire_or_drop(database: Database, request: Request) -> None:
     await find_listener(database, request)
     streams = list(request.arguments) or None
     if not request.yes:
-        # Only what the user has confirmed is changed.
-        streams = streams or [entry.stream for entry in await _load(database, name, ["held"])]
-        if streams:
-            await confirm(f"{request.action.capitalize()} {counted(len(set(streams)), 'held deadline')} of {name}?")
+        count = len(set(streams) if streams else await _load(database, name, ["held"]))
+        await confirm(f"{request.action.capitalize()} {counted(count, 'held deadline')} of {name}?")
     try:
         with waiting_for(f"{database.store}, or the current transaction of listener {name!r}"):
             async with open_session(database.store, name) as session:

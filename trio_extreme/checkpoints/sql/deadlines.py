@@ -126,6 +126,7 @@ class DeadlineTable:
         self._name = session.table_beside(DEADLINES)
         self._is_mysql = session.statements is MYSQL
         self._is_postgres = not self._is_mysql and session.statements is not SQLITE
+        self._rows_written = 0
 
     async def exists(self) -> bool:
         """Return whether the table is there, even if this role may not read it."""
@@ -168,6 +169,7 @@ class DeadlineTable:
     async def write(self, head: Head, rows: Sequence[Row] = ()) -> None:
         """Insert or replace the head and some rows."""
         name = self._session.name
+        self._rows_written += len(rows)
         values: list[tuple[object, ...]] = [
             (key, json.dumps(stream), number, str(state), due, int(is_old), failures, error)
             for key, stream, number, state, due, is_old, failures, error, _ in rows
@@ -226,7 +228,9 @@ class DeadlineTable:
         ]
         name = self._session.name
         parameters = [value for each in queues for value in (name, str(each.state), *each.parameters, each.count)]
-        return await self._session.query(outer.format(" UNION ALL ".join(parts)), *parameters)
+        # A prepared statement keeps the plan that it got for a small table. So its text changes as the table grows.
+        sql = f"{outer.format(' UNION ALL '.join(parts))} /* {self._rows_written.bit_length()} */"
+        return await self._session.query(sql, *parameters)
 
 
 def _row_of(key: str, stream: str, *others: Any) -> Row:

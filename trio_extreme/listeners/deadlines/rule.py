@@ -62,16 +62,17 @@ class Rule:
             nonlocal found
             if number < row.number:
                 raise StreamBehindIndex(f"stream {row.stream!r} ends at {number}, before its event {row.number}")
-            found = self._row_after(row, state, number)
-            if found.state is State.IDLE or found.due > self.time():
-                return False
+            due = self._time_of(state)
             is_unchanged = number == row.number
-            if found.due == row.dropped or (is_unchanged and found.due < hold_before):
+            if due > self.time():
+                found = _row_after(row, number, due)
+            elif due == row.dropped or (is_unchanged and due < hold_before):
                 # After a new event, a dropped deadline may hide a later one, so it is reported again.
-                stays_dropped = is_unchanged and found.due == row.dropped and row.state == State.DROPPED
-                found = found._replace(state=State.DROPPED if stays_dropped else State.HELD)
-                return False
-            return True
+                stays_dropped = is_unchanged and due == row.dropped and row.state == State.DROPPED
+                found = _row_after(row, number, due, State.DROPPED if stays_dropped else State.HELD)
+            else:
+                return True
+            return False
 
         aggregates = self.aggregates
         try:
@@ -85,12 +86,7 @@ class Rule:
             if [_ async for _ in aggregates._conn.read_stream(row.stream, count=1, missing_ok=True)]:  # noqa: ASYNC120
                 raise
             return None
-        return found if decision is None else self._row_after(row, decision.state, decision.number)
-
-    def _row_after(self, row: Row, state: Any, number: int) -> Row:
-        if (due := self._time_of(state)) == inf:
-            return Row(row.key, row.stream, number, State.IDLE, dropped=row.dropped)
-        return Row(row.key, row.stream, number, State.WAITING, due, dropped=row.dropped)
+        return found if decision is None else _row_after(row, decision.number, self._time_of(decision.state))
 
     def _time_of(self, state: Any) -> float:
         return inf if (due := self.due(state)) is None else _seconds("due", due)
@@ -118,6 +114,12 @@ class Rule:
         return events
 
 
+def _row_after(row: Row, number: int, due: float, state: State = State.WAITING) -> Row:
+    if due == inf:
+        state, due = State.IDLE, 0.0
+    return Row(row.key, row.stream, number, state, due, dropped=row.dropped)
+
+
 def _unmoved() -> InvalidArgument:
     return InvalidArgument(
         "decide must return events after which due(state) is later, or None; nothing was stored. If a stream has "
@@ -126,6 +128,6 @@ def _unmoved() -> InvalidArgument:
 
 
 def _seconds(function: str, result: object) -> float:
-    if not isinstance(result, datetime) or result.utcoffset() is None:
+    if not isinstance(result, datetime) or result.tzinfo is None:
         refuse(f"the result of {function}", "a datetime with a time zone", result)
     return result.timestamp()

@@ -17,7 +17,7 @@ import trio
 from trio_extreme.checkpoints.sql.deadlines import DeadlineTable, Head, Queue, Row, State, key_of
 from trio_extreme.errors import TemporaryError
 from trio_extreme.listeners.deadlines import sweep
-from trio_extreme.listeners.deadlines.report import Report
+from trio_extreme.listeners.deadlines.report import Report, logger
 from trio_extreme.listeners.deadlines.rule import Rule
 from trio_extreme.listeners.run_state import Run
 from trio_extreme.listeners.sources.source import has_server
@@ -284,7 +284,10 @@ class Scheduler:
         return await self._progress.handle_again(write, None)  # type: ignore[return-value]
 
     def _adopt(self, head: Head) -> Head:
-        return sweep.adopt(head, self._rule.code, self._rule.time(), is_first=self._run.is_first_report(Head))
+        is_first = self._run.is_first_report(Head)
+        if is_first and head.code != self._rule.code:
+            logger.info("%s reads all its streams again, because its code may have changed", self._progress.waits.who)
+        return sweep.adopt(head, self._rule.code, self._rule.time(), is_first=is_first)
 
     # --- the tasks of the commands
 
