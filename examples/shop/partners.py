@@ -1,13 +1,12 @@
-"""Side effects. They happen at least once, so the event's id is their idempotency key."""
+"""Side effects. They happen at least once, so each has an idempotency key."""
 
 import os
 
 import httpx
 
-from trio_extreme import ALL, END, DeadLetter, PostgresCheckpoints, TypedEvent, aio
+from trio_extreme import ALL, TypedEvent, aio, idempotency_key
 
 from .events import ORDERS, OrderPlaced, types
-from .settings import database_url
 
 http = httpx.AsyncClient(base_url=os.environ["PARTNER_URL"])
 receipts = aio.Handlers(types)
@@ -15,12 +14,12 @@ picking = aio.Handlers(types, strict=False)  # it also gets the events of other 
 
 
 async def send(path: str, event: TypedEvent[OrderPlaced]) -> None:
-    response = await http.post(path, json=vars(event.body), headers={"Idempotency-Key": str(event.id)})
+    response = await http.post(path, json=vars(event.body), headers={"Idempotency-Key": idempotency_key(event, path)})
     response.raise_for_status()
 
 
 @receipts.on(OrderPlaced)
-async def send_receipt(event: TypedEvent[OrderPlaced], _db: object) -> None:
+async def send_receipt(event: TypedEvent[OrderPlaced]) -> None:
     await send("/mail", event)
 
 
@@ -30,18 +29,8 @@ async def pick(event: TypedEvent[OrderPlaced]) -> None:
         await send("/warehouse", event)
 
 
-def make_mailer(conn: aio.Connection) -> aio.Listener:
-    return aio.Listener(
-        conn,
-        ALL,
-        receipts,
-        filter=ORDERS,
-        checkpoints=PostgresCheckpoints(database_url),  # each version would send all mail again
-        name="mailer",
-        start=END,  # skip the orders from before its first start
-        standby=True,
-        on_error=DeadLetter(),
-    )
+def make_mailer(conn: aio.Connection) -> aio.Outbox:
+    return aio.Outbox(conn, "mailer", receipts, filter=ORDERS)
 
 
 def make_warehouse(conn: aio.Connection) -> aio.GroupListener:

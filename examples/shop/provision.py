@@ -25,6 +25,7 @@ def provision_events(admin_url: str) -> None:
         streams = Acl(read="services", write="services", read_metadata="services", write_metadata=(), delete=())
         conn.set_default_acl(DefaultAcl(user_streams=streams))
         conn.update_metadata(ALL, acl=Acl(read="services"))
+        conn.update_metadata("outbox-mailer", acl=Acl(write_metadata="services"))  # for its progress
         # With a filter, a persistent subscription can lose events.
         conn.ensure_persistent(ALL, "warehouse", PersistentSettings(start_from=START))
     with blocking.open_connection(service) as conn:
@@ -43,7 +44,6 @@ def provision_database(admin_url: str) -> None:
             db.execute(t"CREATE DATABASE {database:i}")
     with psycopg.connect(admin_url, dbname=database) as db:
         db.execute(t"GRANT CONNECT, CREATE ON DATABASE {database:i} TO {role:i}")  # for versions
-        db.execute(t"GRANT CREATE ON SCHEMA public TO {role:i}")  # for the mailer
     psycopg.connect(url).close()
 
 

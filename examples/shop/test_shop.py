@@ -54,5 +54,5 @@ def test_the_read_model() -> None:
 
 
 @pytest.mark.parametrize("make", [partners.make_mailer, partners.make_warehouse])
-def test_side_effects(make: Callable[[aio.Connection], aio.Listener | aio.GroupListener], sent: set[str]) -> None:
+def test_side_effects(make: Callable[[aio.Connection], aio.Outbox | aio.GroupListener], sent: set[str]) -> None:
     asyncio.run(check_listener(make, EVENTS, read=lambda *_: set(sent), reset=lambda *_: sent.clear()))

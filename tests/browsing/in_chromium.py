@@ -544,6 +544,14 @@ def test_dead_letters_without_a_grant_are_shown_as_unknown(page, server):
     expect(page.locator("main")).to_contain_text("lacks the SELECT grant")
 
 
+def test_an_outbox_links_to_the_event_on_which_it_is_stuck(page, server):
+    stuck = PartitionView("email", None, "busy", is_stalled=True, stuck_on={"stream": "order-7", "number": "0"})
+    page.route("**/view/outboxes*", lambda route: route.fulfill(json={"outboxes": [stuck._asdict()]}))
+    open_view(page, server, "listeners")
+    expect(page.locator("main")).to_contain_text("busy, stalled")
+    expect(page.get_by_role("link", name="order-7 #0")).to_be_visible()
+
+
 def test_without_a_database_the_page_says_how_to_see_listeners(page, server):
     open_view(page, server, "listeners")
     expect(page.locator("main")).to_contain_text("--postgres or --sqlite")

@@ -95,6 +95,21 @@ async def test_an_outbox_of_one_stream_needs_no_other_order_or_stream(servers, o
     assert await sent_on(target, "order-1") == ([] if "filter" in options else [3])
 
 
+async def test_a_deletion_that_was_handled_is_not_handled_again(servers):
+    async def note(event):
+        types.append(event.type)
+
+    source, target = servers
+    types = []
+    await settle(Outbox(source, "email", note))
+    await order(source, 1)
+    await source.delete_stream("order-1", expected=ANY, hard=True)
+    await settle(Outbox(source, "email", note))
+    await copy(servers)
+    await settle(Outbox(target, "email", note))
+    assert types == ["Placed", "$streamDeleted"]
+
+
 async def test_a_retired_outbox_stops_no_copy(servers):
     source, _ = servers
     await send_two_and_leave_one(source)

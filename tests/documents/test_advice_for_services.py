@@ -1,7 +1,7 @@
 """Follows the manual's listeners and procedures through new containers, second services, deploys and rollbacks."""
 
 import asyncio
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack
 from functools import partial
 
 import pytest
@@ -22,36 +22,6 @@ pytestmark = pytest.mark.slow
 def load(source, **names):
     exec(source, names)  # noqa: S102 - our own guide
     return names
-
-
-# --- the mailer
-
-
-@pytest.mark.postgres
-async def test_the_mailer_sends_each_new_order_once_from_new_containers(
-    event_store_connection, dsn, tmp_path_factory, monkeypatch
-):
-    @asynccontextmanager
-    async def container():
-        monkeypatch.chdir(tmp_path_factory.mktemp("container"))
-        source = block_with("def send_confirmation", "python", "workflows")
-        mailer = load(source, print=lambda _, customer: sent.append(customer))["make_mailer"](conn, dsn)
-        async with run_listeners(mailer):
-            await mailer.catch_up()
-            yield mailer
-
-    async def order(customer):
-        return await conn.append("orders", NewEvent.json("OrderPlaced", {"customer": customer}))
-
-    conn = event_store_connection
-    sent = []
-    await order("before the first start")
-    async with container(), container() as standby:
-        await standby.reached(await order("ana"))
-    await order("ben")
-    async with container() as mailer:
-        await mailer.reached(await order("eva"))
-    assert sent == ["ana", "ben", "eva"]
 
 
 # --- two services with one database

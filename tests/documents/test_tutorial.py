@@ -56,6 +56,7 @@ class Reader:
             "shop.py": block_with("def sell_one"),
             "report.py": block_with("def sales_report(conn, path)"),
             "replica.py": block_with("standby=True"),
+            "mailer.py": block_with("Outbox(conn"),
             "give_back.py": block_with("[Returned(1)]"),
         }
         self._save()
@@ -119,6 +120,25 @@ class Reader:
 def reader(request, tmp_path, dsn):
     with ExitStack() as stack:
         yield Reader(stack, tmp_path, dsn, request.param)
+
+
+def test_two_mailers_send_one_receipt_for_each_new_sale(reader):
+    def start_mailer():
+        mailer = reader.start("mailer")
+        mailer.until(lambda: "ready" in mailer.log)
+        return mailer
+
+    def receipts():
+        return re.findall(r"receipt \S+", "".join(mailer.log for mailer in mailers))
+
+    reader.start_node()
+    assert reader.run("shop")[0] == 0
+    mailers = [start_mailer(), start_mailer()]
+    assert reader.run("shop")[0] == 0
+    mailers[0].until(receipts)
+    assert reader.run("shop")[0] == 0
+    mailers[0].until(lambda: len(set(receipts())) == 2)
+    assert len(receipts()) == 2
 
 
 def test_two_replicas_go_through_restarts_a_deploy_and_a_restore(reader, postgres, dsn):

@@ -15,7 +15,7 @@ from tests.examples.processes import TIMEOUT, running, serving
 from tests.examples.shop import FILES, edited_files, save, serving_partners
 from tests.support.postgres import dsn, postgres, query, silent_host
 from tests.support.systems import refusing_port
-from trio_extreme import ALL, AccessDenied, Acl, Filter, NewEvent, blocking
+from trio_extreme import ALL, AccessDenied, Acl, Filter, NewEvent, blocking, idempotency_key
 
 __all__ = ["dsn", "postgres", "silent_host"]
 
@@ -127,9 +127,9 @@ def test_two_replicas_count_each_order_once_and_tell_the_partners(service, event
     second.until(lambda: order(to_second, 3).status_code == 200)
     second.until(lambda: to_second.get("/sales").json() == {"tea": 3})
     with blocking.open_connection(service.url) as conn:
-        ids = {str(event.id) for event in conn.read_all(filter=Filter.by_stream("orders-"))}
-    received = service.partners.received
-    second.until(lambda: set(received["/mail"]) == set(received["/warehouse"]) == ids)
+        events = list(conn.read_all(filter=Filter.by_stream("orders-")))
+    keys = {path: {idempotency_key(event, path) for event in events} for path in ("/mail", "/warehouse")}
+    second.until(lambda: {path: set(service.partners.received[path]) for path in keys} == keys)
 
 
 @pytest.mark.postgres
@@ -168,7 +168,12 @@ def test_neither_bad_input_nor_a_bad_event_stops_the_service(service):
     service.append("catalogue-1", NewEvent.json("OrderPlaced", {"item": "of another service"}))
     assert [order(client, each).status_code for each in (2, 3, 2)] == [200, 409, 200]
     replica.until(lambda: client.get("/sales").json() == {"tea": 1})
-    replica.until(lambda: [each.get("dead_letters") for each in client.get("/ready").json()["listeners"]][:2] == [1, 1])
+    replica.until(lambda: client.get("/ready").json()["listeners"][0]["dead_letters"] == 1)
+    replica.until(lambda: client.get("/ready").json()["listeners"][1]["last_error"] == "UnknownEventType")
+    assert not service.partners.received["/mail"]
+    skip = ("listeners", "--url", service.admin_url, "skip", "mailer", "orders-ben/0", "--yes")
+    assert service.run("trio_extreme", *skip)[0] == 0
+    replica.until(lambda: service.partners.received["/mail"])
     replica.until(lambda: service.partners.received["/warehouse"])
     replica.terminate()
     assert len(service.partners.received["/warehouse"]) == 1

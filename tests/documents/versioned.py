@@ -53,8 +53,6 @@ def with_sqlalchemy(files):
         ),
         (re.compile(r"def sales\(\).*?\n\n\n", re.DOTALL), _ORM_QUERY),
         ("psycopg.OperationalError", "reports.sa.exc.OperationalError"),
-        ("PostgresCheckpoints(database_url)", "SqlAlchemyCheckpoints(Session)"),
-        ("\nhttp = ", "\nfrom .reports import Session, SqlAlchemyCheckpoints\nhttp = "),
     )
 
 
@@ -83,16 +81,14 @@ def sales(request, **where):
 urlpatterns = [path("sales", sales), path("sales/<item>", sales)]
 """
 _MAILER = """
-from reports.listener import ALL, ORDERS, DjangoCheckpoints
-from trio_extreme import END
+from reports.listener import ORDERS
 
 
-def send(event, db):
+def send(event):
     logging.info("receipt for %s", event.id)
 
 
-store = DjangoCheckpoints()
-mailer = blocking.Listener(conn, ALL, send, filter=ORDERS, checkpoints=store, name="mailer", start=END, standby=True)
+mailer = blocking.Outbox(conn, "mailer", send, filter=ORDERS)
 """
 WSGI = "from django.core.wsgi import get_wsgi_application\napplication = get_wsgi_application()\n"
 DJANGO = {

@@ -47,7 +47,6 @@ SESSIONS = "FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid 
 HANDLER, COMMIT = "INSERT INTO reports_v1.sales", "COMMIT"
 CHANGES = [
     (NUMBER, "1"),
-    # Without the mailer, only the read model holds a lock.
     ("listener, mailer", "listener"),
     # TCP has no persistent subscriptions on $all.
     ("warehouse = partners.make_warehouse(conn)\n", ""),

@@ -30,6 +30,12 @@ END_ONE_ACTIVE_SESSION = """
     SELECT pg_terminate_backend(min(pid)) FROM pg_locks
     WHERE locktype = 'advisory' AND mode = 'ExclusiveLock' AND granted
 """
+REPLACING = [
+    ("receipts, filter=ORDERS)", "receipts, filter=ORDERS, replaces=PostgresCheckpoints(database_url))"),
+    ("aio, idempotency_key", "aio, PostgresCheckpoints\nfrom .settings import database_url"),
+    ("idempotency_key(event, path)", "str(event.id)"),
+]
+"""The manual's step that replaces the old mailer with an outbox."""
 MAX_REPEATS = 10
 """For each partner. Only a request that is under way when its listener stops may be repeated."""
 
@@ -43,7 +49,7 @@ class Upgrade(Drill):
 
     def __init__(self, stack, folder):
         super().__init__(stack, folder)
-        self._new = self._shop.prepare("new")
+        self._new = self._shop.prepare("new", *REPLACING)
         self._other_orders = Counter()
 
     def _prepare(self, name, *changes):
@@ -89,7 +95,9 @@ class Upgrade(Drill):
 
     def deploy_a_new_version(self):
         self._write_as_another_service()
-        self.deploy()
+        second = self._shop.prepare("second", *SECOND_VERSION, *REPLACING)
+        self._shop.run_release_step(second)
+        self._shop.roll(second)
 
     def go_back(self):
         """The clients' requests wait for a replica, and the orders of another service pile up."""
@@ -109,11 +117,14 @@ class Upgrade(Drill):
     def check_data(self):
         self._compare_with_events(self._other_orders, self._prepare("old-second", *SECOND_VERSION))
         assert self._schemas_with_records() == set()
-        assert self._have_dead_letters() == [False, False]
+        assert not self._has_dead_letters()
         assert self._count_parked() == 0
         repeats = {path: keys.total() - len(keys) for path, keys in self._shop.partners.received.items()}
         print(f"{(self._clients.accepted + self._other_orders).total()} orders, and these repeats: {repeats}")
         assert max(repeats.values()) <= MAX_REPEATS
+
+    def _has_received(self, path, events):
+        return set(self._shop.partners.received[path]) == {str(event.id) for event in events}
 
     def _write_as_another_service(self):
         """Append orders, and what else the warehouse finds in `$all`: events of an unknown type, and links."""

@@ -413,6 +413,33 @@ async def store_setup_runs_in_postgres(folder):
         await dump(server, folder / "setup.sql")
 
 
+async def send_mail(conn):
+    """Run an outbox to the end, and return the streams of the events that it has handled."""
+
+    async def send(event):
+        sent.append(event.stream)
+
+    sent = []
+    outbox = trio_extreme.Outbox(conn, "email", send, filter=Filter.by_stream("order-"))
+    with trio.fail_after(TIMEOUT):
+        async with trio_extreme.run_listeners(outbox) as running:
+            await running.settle()
+    return sent
+
+
+async def store_outbox(folder):
+    """Leave an outbox that has handled one order, and has stopped at the next."""
+
+    async def stop(_):
+        return trio_extreme.STOP
+
+    async with opened(folder / "outbox.db", "26.1") as (_, conn):
+        for stream in ("order-1", "order-2"):
+            await send_mail(conn)
+            await conn.append(stream, NewEvent("Placed"))
+        await trio_extreme.Outbox(conn, "email", stop, filter=Filter.by_stream("order-")).run()
+
+
 async def store_searched_copy(folder):
     """Copy a program's stream whose name begins with `$`. The list `$copy-searched` says that none is missing."""
     async with (
@@ -572,11 +599,17 @@ async def write_format_5(folder):
         await store_key_samples(folder)
 
 
+async def write_outbox(folder):
+    if hasattr(trio_extreme, "Outbox"):
+        await store_outbox(folder)
+
+
 async def write(folder):
     is_since_0_4 = hasattr(getattr(trio_extreme, "Aggregates", None), "decide_with")
     is_since_0_9 = hasattr(Listener, "catch_up")
     await write_formats_of_0_15(folder)
     await write_format_5(folder)
+    await write_outbox(folder)
     await write_record_of_setup(folder)
     if hasattr(trio_extreme, "Aggregates"):
         async with opened(folder / "commands.db", "26.1") as (_, conn):

@@ -24,7 +24,7 @@ from tests.examples.drill.deployment import Deployment
 from tests.examples.drill.servers import wait_until
 from tests.support.postgres import query
 from tests.support.systems import needs_signals
-from trio_extreme import Filter, NewEvent, blocking
+from trio_extreme import Filter, NewEvent, blocking, idempotency_key
 
 pytestmark = [pytest.mark.long, needs_signals]
 
@@ -108,7 +108,8 @@ class Drill:
     def append_bad_event(self):
         with blocking.open_connection(self._shop.admin_url) as conn:
             conn.append(f"orders-{uuid4()}", NewEvent.json("OrderPlaced", {}))
-        wait_until(lambda: self._have_dead_letters() == [True, True], "both dead letters")
+        wait_until(self._has_dead_letters, "the dead letter")
+        wait_until(self._is_mailer_stuck, "the stall of the outbox")
         wait_until(self._count_parked, "the parked event")
         assert "dead letter" in self._shop.doctor(code=1)
 
@@ -117,7 +118,7 @@ class Drill:
         fixed = self._shop.prepare("first-fixed", FIX)
         self._shop.run_release_step(fixed)
         self._shop.roll(fixed)
-        wait_until(lambda: self._have_dead_letters() == [False, False], "empty queues")
+        wait_until(lambda: not self._has_dead_letters() and not self._is_mailer_stuck(), "the retries")
         self._shop.as_admin("group", "replay-parked", "$all", "warehouse")
         wait_until(lambda: not self._count_parked(), "the replay")
 
@@ -138,7 +139,7 @@ class Drill:
             # As the manual says: create the users, and then repeat the restore.
             shop.provision(self._first)
             shop.as_admin("import", "--restore", backup)
-            checkpoints = ["--postgres", shop.dsn, "--versions", "reports_v", "reports", "mailer"]
+            checkpoints = ["--postgres", shop.dsn, "--versions", "reports_v", "reports"]
             shop.as_admin("translate", backup, shop.admin_url, *checkpoints)
             for replica in stopped:
                 shop.add_replica(replica.release)
@@ -184,16 +185,19 @@ class Drill:
         with_cents = {(item, many, 100 * many) for item, many in sold.items()}
         assert set(query(shop.dsn, "TABLE reports_v20270105_0900.sales")) == with_cents
 
-        ids = {str(event.id) for event in events}
-        received = shop.partners.received
-        wait_until(lambda: set(received["/mail"]) == ids, "a receipt for each order")
-        wait_until(lambda: set(received["/warehouse"]) == ids, "each order in the warehouse")
+        wait_until(lambda: self._has_received("/mail", events), "a receipt for each order")
+        wait_until(lambda: self._has_received("/warehouse", events), "each order in the warehouse")
         shop.doctor()
         assert all(replica.is_running for replica in shop.replicas)
 
-    def _have_dead_letters(self):
-        replicas = self._shop.replicas
-        return [any(each.status_of(name)["dead_letters"] for each in replicas) for name in ("reports", "mailer")]
+    def _has_received(self, path, events):
+        return set(self._shop.partners.received[path]) == {idempotency_key(event, path) for event in events}
+
+    def _has_dead_letters(self):
+        return any(each.status_of("reports")["dead_letters"] for each in self._shop.replicas)
+
+    def _is_mailer_stuck(self):
+        return any(each.status_of("mailer")["stuck_on"] for each in self._shop.replicas)
 
     def _count_parked(self):
         with blocking.open_connection(self._shop.admin_url) as conn:

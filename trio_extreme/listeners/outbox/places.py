@@ -10,7 +10,7 @@ from trio_extreme.errors import CheckpointError, TemporaryError
 from trio_extreme.listeners.outbox.record import BEGINNING, START_AGAIN, Anchor, Record, is_internal, with_anchor
 from trio_extreme.listeners.sources.source import Frontier, Source, checkpoint_before
 from trio_extreme.model.filters import Filter
-from trio_extreme.model.values import ALL, END
+from trio_extreme.model.values import ALL, END, MAX_NARROW_NUMBER, MAX_NUMBER
 
 _SEARCHED = 500
 _NO_SYSTEM_STREAMS = Filter.by_stream(regex=r"^[^\$]")
@@ -34,13 +34,13 @@ async def find_anchors(source: Source, place: Any) -> tuple[Anchor, ...]:
 async def find_place(source: Source, record: Record, who: str) -> Any:
     """Return the checkpoint of the newest anchor that the server has. Raises `CheckpointError` if that is unsafe."""
     anchors = record.anchors
-    ranks = {(anchor.stream, anchor.id): rank for rank, anchor in enumerate(anchors)}
+    ranks = {_identify(anchor): rank for rank, anchor in enumerate(anchors)}
     place = source.beginning if BEGINNING in anchors else None
     gone = anchors
     if streams := tuple(anchor.stream for anchor in anchors if anchor != BEGINNING):
         async with _read_back(source, END, Filter("stream", streams), None) as events:
             async for event in events:
-                if (rank := ranks.get((event.stream, str(event.id)))) is not None:
+                if (rank := ranks.get(_identify(Anchor.of(event)))) is not None:
                     place, gone = event.checkpoint, anchors[:rank]
                     break
     for anchor in gone:
@@ -52,6 +52,11 @@ async def find_place(source: Source, record: Record, who: str) -> Any:
     if place is None:
         raise CheckpointError(f"{who} was copied here, but the last events that it handled are missing. {START_AGAIN}")
     return place
+
+
+def _identify(anchor: Anchor) -> tuple[str, str]:
+    """Return what a copy keeps of an event. A tombstone gets a new id."""
+    return anchor.stream, "" if anchor.number in (MAX_NUMBER, MAX_NARROW_NUMBER) else anchor.id
 
 
 async def _confirm_gone(source: Source, anchor: Anchor, who: str) -> None:

@@ -136,9 +136,11 @@ def is_internal(event: Event, stream: str) -> bool:
     return is_of_consumer or (event.is_system and event.type != TOMBSTONE_TYPE)
 
 
-async def read_names(conn: Connection, credentials: Credentials | None = None) -> list[str]:
+async def read_names(
+    conn: Connection, credentials: Credentials | None = None, *, require_master: bool = True
+) -> list[str]:
     """Return the names of all outboxes that the server has had."""
-    reader = conn.read_stream(NAMES, missing_ok=True, require_master=True, credentials=credentials)
+    reader = conn.read_stream(NAMES, missing_ok=True, require_master=require_master, credentials=credentials)
     return names_in([event async for event in reader])
 
 
@@ -175,9 +177,9 @@ class StoredRecord:
         self.found = Record.parse(metadata, self.name)
         self.metadata = metadata
 
-    async def read_first_event(self) -> Event | None:
+    async def read_first_event(self, *, require_master: bool = True) -> Event | None:
         reader = self._conn.read_stream(
-            self.stream, count=1, missing_ok=True, require_master=True, credentials=self._credentials
+            self.stream, count=1, missing_ok=True, require_master=require_master, credentials=self._credentials
         )
         return next(iter([event async for event in reader]), None)
 

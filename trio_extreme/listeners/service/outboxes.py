@@ -18,9 +18,12 @@ _FAILING_TIME = 5
 
 
 async def load_outboxes(conn: Connection) -> list[PartitionView]:
-    """Return a view of each outbox whose stream is not deleted. Its state is `idle`, `busy` or UNKNOWN."""
+    """Return a view of each outbox whose stream is not deleted. Its state is `idle`, `busy` or UNKNOWN.
+
+    It works on a follower too, because `doctor` may check each node.
+    """
     views = []
-    for name in await read_names(conn):
+    for name in await read_names(conn, require_master=False):
         try:
             views += filter(None, [await _load(conn, name)])
         except (AccessDenied, CheckpointError) as error:
@@ -31,7 +34,7 @@ async def load_outboxes(conn: Connection) -> list[PartitionView]:
 async def _load(conn: Connection, name: str) -> PartitionView | None:
     try:
         # Unlike `get_metadata`, this tells when the record was written.
-        written = await conn.read_event(metastream(PREFIX + name), END, require_master=True)
+        written = await conn.read_event(metastream(PREFIX + name), END)
     except StreamDeleted:
         return None
     except StreamNotFound, EventNotFound:
@@ -40,7 +43,7 @@ async def _load(conn: Connection, name: str) -> PartitionView | None:
     if (record := Record.parse(metadata, name)) is None:
         lost = PartitionView(name, None, is_stalled=True, problem="has lost its progress")
         return lost if metadata.truncate_before is None else None
-    first = await StoredRecord(conn, name).read_first_event()
+    first = await StoredRecord(conn, name).read_first_event(require_master=False)
     if first is None or log_of(first) != record.log:
         return PartitionView(name, None, problem="has not run since it was copied to this server")
     waiting = (await find_waiting(_source_of(conn, record), record)).event
@@ -67,7 +70,7 @@ def _source_of(conn: Connection, record: Record) -> Source:
         on_ahead="raise",
         whole_history=False,
         resolve_links=None,
-        require_master=True,
+        require_master=False,
         page_size=None,
         credentials=None,
     )
