@@ -15,7 +15,7 @@ import pytest
 from tests.examples.drill.clients import STALE
 from tests.examples.drill.servers import wait_until
 from tests.examples.drill.test_drill import SECOND_VERSION, Drill, run_drill
-from tests.examples.shop import read_shop
+from tests.examples.shop import FILES, edited_files, read_shop
 from tests.released.deployment import remove_records
 from tests.released.programs import extract
 from tests.support.postgres import query
@@ -49,7 +49,7 @@ class Upgrade(Drill):
 
     def __init__(self, stack, folder):
         super().__init__(stack, folder)
-        self._new = self._shop.prepare("new", *REPLACING)
+        self._new = self._prepare_replacing("new")
         self._other_orders = Counter()
 
     def _prepare(self, name, *changes):
@@ -59,6 +59,9 @@ class Upgrade(Drill):
         extract("0.15.0", ["trio_extreme", "examples/shop"], release)
         compileall.compile_dir(release / "trio_extreme", quiet=2)
         return self._shop.prepare(name, *changes, files=read_shop(release))
+
+    def _prepare_replacing(self, name, *changes):
+        return self._shop.prepare(name, *changes, files=edited_files(FILES, *REPLACING))
 
     def split_listeners(self):
         """Make each replica the standby of one listener, as a restart of the database can."""
@@ -95,7 +98,7 @@ class Upgrade(Drill):
 
     def deploy_a_new_version(self):
         self._write_as_another_service()
-        second = self._shop.prepare("second", *SECOND_VERSION, *REPLACING)
+        second = self._prepare_replacing("second", *SECOND_VERSION)
         self._shop.run_release_step(second)
         self._shop.roll(second)
 

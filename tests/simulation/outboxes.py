@@ -23,7 +23,7 @@ from trio_extreme.engine.engine import Engine
 from trio_extreme.listeners.outbox.turns import Turns
 
 VERSIONS = ("4.1.1", "23.10", "26.1")
-SOURCES = ((ALL, None), (ALL, Filter.by_stream("order-")), ("order-0", None))
+SOURCES: tuple[tuple[str, Filter | None], ...] = ((ALL, None), (ALL, Filter.by_stream("order-")), ("order-0", None))
 MAILS = 40
 STORM = 60.0
 PATIENCE = 200.0

@@ -151,7 +151,7 @@ class Shop:
 
     async def drain(self):
         """Wait for the wanted mail, and then for mail that should not come."""
-        with trio.move_on_after(120):
+        with trio.move_on_after(120):  # noqa: ASYNC912 - it waits if it has to
             while self.wanted - set(self.sent) and not self.errors:  # noqa: ASYNC110 - no event
                 await trio.sleep(0.5)
         await trio.sleep(15)
@@ -165,7 +165,7 @@ class Shop:
         """Take three orders, and return the replica that is in the middle of the first mail."""
         self.sending, self.mail_seconds = None, seconds
         await self.order(3)
-        with trio.fail_after(60):
+        with trio.fail_after(60):  # noqa: ASYNC912 - it waits if it has to
             while self.sending is None:  # noqa: ASYNC110 - no event
                 await trio.sleep(0.01)
         self.mail_seconds = 0.05

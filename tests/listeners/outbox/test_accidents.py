@@ -44,7 +44,7 @@ async def one_replica_is_ready_first(shop):
         return await connect(*address)
 
     back_at, slow.connect = trio.current_time() + 5, connect_and_fail
-    while not hasattr(slow, "conn"):
+    while not hasattr(slow, "conn"):  # noqa: ASYNC110 - no event
         await trio.lowlevel.checkpoint()
     await slow.streams[0].aclose()
     await shop.start(1)

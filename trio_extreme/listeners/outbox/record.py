@@ -207,4 +207,4 @@ class StoredRecord:
         while (changed := change(self.record)) is not None:
             if await self.write(changed):
                 return True
-        return False  # noqa: ASYNC910 - most events need no request
+        return False

@@ -39,7 +39,7 @@ class ReplacedListener:
 
         async def try_hold() -> bool:
             self.has_lock = source.has_server and await try_lock()
-            return self.has_lock  # noqa: ASYNC910 - the caller waits for the server next
+            return self.has_lock
 
         async def leave_if_cut_off() -> None:
             loss = ServerLoss(source, _WITHOUT_SERVER)

@@ -58,15 +58,15 @@ class Turns:
         ledger = self._ledger
         ledger.require_current()
         if is_internal(event, ledger.source.stream) or self._is_handled(event):
-            return None  # noqa: ASYNC910 - the listener checks for cancellation
+            return None
         if self._lacks_function(event):
             ledger.passed = event.checkpoint
-            return None  # noqa: ASYNC910 - as above
+            return None
         anchor = Anchor.of(event)
         if ledger.handled is not None and ledger.handled[0] == anchor:
             # A reconnect has come between the handler and its record.
             ledger.handled = anchor, event.checkpoint
-            return None  # noqa: ASYNC910 - as above
+            return None
         if anchor != self._event:
             self._event, self._since = anchor, trio.current_time()
         try:

@@ -22,7 +22,7 @@ async def load_outboxes(conn: Connection) -> list[PartitionView]:
 
     It works on a follower too, because `doctor` may check each node.
     """
-    views = []
+    views: list[PartitionView] = []
     for name in await read_names(conn, require_master=False):
         try:
             views += filter(None, [await _load(conn, name)])
