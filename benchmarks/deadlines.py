@@ -137,7 +137,7 @@ def main(arguments: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.deadlines", description=__doc__)
     parser.add_argument("--due", type=int, default=10_000, help="the deadlines that are due at once")
     parser.add_argument("--waiting", type=int, default=1_000_000, help="the further rows of the index")
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rounds", type=int, default=1)
     parser.add_argument("--protocols", nargs="+", choices=["gRPC", "TCP"], default=["gRPC", "TCP"])
     options = parser.parse_args(arguments)
     print("| protocol | store | a bare command, µs | a deadline, µs | ratio | row reads |\n|---|---|--:|--:|--:|--:|")

@@ -1,6 +1,7 @@
 """The events and the decisions. The state of each stream is the last event that changed it, or None."""
 
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from typing import Any
 
 
@@ -52,9 +53,14 @@ def confirm(paid: Reserved, seat: Order | None) -> list[Order]:
     return [(Confirmed if seat == paid else TooLate)(paid.seat, paid.order)]
 
 
-def expire(order: str, seat: Order | None) -> list[Order]:
-    """Free the seat if the order still holds it."""
-    return [Expired(seat.seat, order)] if isinstance(seat, Reserved) and seat.order == order else []
+def expires_at(seat: Order | None) -> datetime | None:
+    """Return the end of the seat's reservation."""
+    return datetime.fromtimestamp(seat.until, UTC) if isinstance(seat, Reserved) else None
+
+
+def expire(seat: Any, _now: datetime) -> list[Order]:
+    """Free the seat."""
+    return [Expired(seat.seat, seat.order)]
 
 
 @dataclass

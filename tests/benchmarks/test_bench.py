@@ -52,6 +52,13 @@ def test_copies_are_measured(option, words):
 
 @pytest.mark.postgres
 @pytest.mark.usefixtures("postgres")
+def test_deadlines_are_measured():
+    command = [sys.executable, "-m", "benchmarks.deadlines", "--due=20", "--waiting=10", "--rounds=1"]
+    assert "| TCP | SQLite |" in subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True).stdout
+
+
+@pytest.mark.postgres
+@pytest.mark.usefixtures("postgres")
 def test_dead_letters_are_measured():
     command = [sys.executable, "-m", "benchmarks.dead_letters", "--keys", "10", "20"]
     assert "draining, row reads" in subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True).stdout

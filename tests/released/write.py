@@ -13,6 +13,7 @@ import subprocess
 import sys
 from contextlib import asynccontextmanager, closing, nullcontext
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from decimal import Decimal
 from functools import partial
 from inspect import signature
@@ -413,6 +414,47 @@ async def store_setup_runs_in_postgres(folder):
         await dump(server, folder / "setup.sql")
 
 
+@dataclass
+class Lent:
+    day: int
+
+
+@dataclass
+class Recalled:
+    pass
+
+
+def deadlines_on(conn, folder, day):
+    """Return deadlines whose clock is at a day since 1970. On day 100, the loan of day 99 fails."""
+
+    def due(loan):
+        return datetime.fromtimestamp(loan.day * 86_400, UTC) if isinstance(loan, Lent) else None
+
+    def recall(loan, _):
+        return [] if loan.day == 99 and day == 100 else [Recalled()]
+
+    types = trio_extreme.EventTypes(Lent, Recalled)
+    loans = trio_extreme.Aggregates(conn, types, initial=lambda: None, evolve=lambda _, event: event)
+    options = {"checkpoints": SqliteCheckpoints(folder / "deadlines.db"), "name": "loans"}
+    return trio_extreme.Deadlines(loans, "loan-", due=due, decide=recall, now=lambda: due(Lent(day)), **options)
+
+
+async def settle_deadlines(deadlines):
+    with trio.fail_after(TIMEOUT):
+        async with trio_extreme.run_listeners(deadlines) as running:
+            await running.settle()
+
+
+async def store_deadlines(folder):
+    """Leave a dropped, a held, a failing, a fired and a waiting deadline."""
+    async with opened(folder / "deadlines-source.db", "26.1") as (_, conn):
+        for day in 1, 2, 99, 100, 110:
+            await conn.append(f"loan-{day}", NewEvent.of(Lent(day)))
+        deadlines = deadlines_on(conn, folder, 100)
+        await settle_deadlines(deadlines)
+        await deadlines.drop_held(["loan-1"])
+
+
 async def send_mail(conn):
     """Run an outbox to the end, and return the streams of the events that it has handled."""
 
@@ -599,6 +641,11 @@ async def write_format_5(folder):
         await store_key_samples(folder)
 
 
+async def write_deadlines(folder):
+    if hasattr(trio_extreme, "Deadlines"):
+        await store_deadlines(folder)
+
+
 async def write_outbox(folder):
     if hasattr(trio_extreme, "Outbox"):
         await store_outbox(folder)
@@ -610,6 +657,7 @@ async def write(folder):
     await write_formats_of_0_15(folder)
     await write_format_5(folder)
     await write_outbox(folder)
+    await write_deadlines(folder)
     await write_record_of_setup(folder)
     if hasattr(trio_extreme, "Aggregates"):
         async with opened(folder / "commands.db", "26.1") as (_, conn):

@@ -11,7 +11,8 @@ pytestmark = [pytest.mark.postgres, pytest.mark.parametrize("database", ["postgr
 ROWS = 60_000
 ADD = f"""
     INSERT INTO trio_extreme_deadlines (listener, stream_hash, stream, event_number, state, due, is_old, failures)
-    SELECT 'loans', md5(CAST(n AS text)), '"loan-x' || n || '"', -1, '{{}}', {{}}, 0, 0 FROM generate_series(1, {ROWS}) AS n
+    SELECT 'loans', md5(CAST(n AS text)), '"loan-x' || n || '"', -1, '{{}}', {{}}, 0, 0
+    FROM generate_series(1, {ROWS}) AS n
 """  # noqa: S608 - constants
 READS = "SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_user_tables WHERE relname = 'trio_extreme_deadlines'"
 SESSIONS = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend'"

@@ -1,6 +1,7 @@
 """Every API and every SQL store, on the real clock, and with replicas and databases that die."""
 
 import json
+import re
 import sqlite3
 import time
 from contextlib import ExitStack, closing
@@ -11,6 +12,7 @@ from freezegun import freeze_time
 from tests.bridge.conftest import face, server
 from tests.bridge.using import AIO, BLOCKING, in_face, wait_until
 from tests.checkpoints.drivers import DRIVERS, MYSQL_DRIVERS, Alchemy, Django
+from tests.documents.pages import read_page
 from tests.examples.processes import running
 from tests.listeners.deadlines.loans import (
     DAY,
@@ -26,9 +28,20 @@ from tests.listeners.deadlines.loans import (
 )
 from tests.support.mariadb import mariadb, mariadb_server
 from tests.support.postgres import query
-from trio_extreme import ANY, Filter, InvalidArgument, NewAppend, PostgresCheckpoints, SqliteCheckpoints, aio, blocking
+from tests.support.versions import add_role
+from trio_extreme import (
+    ANY,
+    CheckpointError,
+    Filter,
+    InvalidArgument,
+    NewAppend,
+    PostgresCheckpoints,
+    SqliteCheckpoints,
+    aio,
+    blocking,
+)
 
-__all__ = ["face", "mariadb", "mariadb_server", "server"]
+__all__ = ["add_role", "face", "mariadb", "mariadb_server", "server"]
 
 
 @pytest.fixture
@@ -125,6 +138,26 @@ def test_two_releases_overlap_in_each_store(driver, fixture, request, server, co
         assert await deploy() == [("loan-Old", START - 9 * DAY), ("loan-ž", START + 9 * DAY)]
 
     in_face(test)(face=face)
+
+
+@pytest.mark.postgres
+def test_a_role_that_cannot_create_tables_follows_the_manual(conn, dsn, add_role):
+    def follow(page, table):
+        query(dsn, *re.findall(rf"```sql\n([^`]*CREATE TABLE people\.{table} [^`]*)```", read_page(page)))
+
+    def settle():
+        deadlines = make_deadlines(make_loans(conn, blocking), store, blocking, now=lambda: START)
+        with blocking.run_listeners(deadlines) as service:
+            service.settle()
+
+    plan(conn, {1: -HOUR})
+    store = PostgresCheckpoints(add_role("shop"), schema="people")
+    follow("postgres", "trio_extreme_checkpoints")
+    with pytest.raises(CheckpointError, match="needs the table trio_extreme_deadlines"):
+        settle()
+    follow("stored-formats", "trio_extreme_deadlines")
+    settle()
+    assert fired(conn) == ["1 return"]
 
 
 @pytest.mark.slow

@@ -105,10 +105,10 @@ class Head(NamedTuple):
 
 
 class Queue(NamedTuple):
-    """The first `count` rows of a state that meet a condition."""
+    """The first `limit` rows of a state that meet a condition."""
 
     state: str
-    count: int
+    limit: int
     condition: str = ""
     parameters: tuple[object, ...] = ()
 
@@ -227,7 +227,7 @@ class DeadlineTable:
             for queue in queues
         ]
         name = self._session.name
-        parameters = [value for each in queues for value in (name, str(each.state), *each.parameters, each.count)]
+        parameters = [value for each in queues for value in (name, str(each.state), *each.parameters, each.limit)]
         # A prepared statement keeps the plan that it got for a small table. So its text changes as the table grows.
         sql = f"{outer.format(' UNION ALL '.join(parts))} /* {self._rows_written.bit_length()} */"
         return await self._session.query(sql, *parameters)

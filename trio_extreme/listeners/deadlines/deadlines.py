@@ -19,6 +19,7 @@ from trio_extreme.errors import refuse
 from trio_extreme.listeners.deadlines.entries import LISTED, DeadlineEntry, change_held, discard_index, list_entries
 from trio_extreme.listeners.deadlines.rule import Rule
 from trio_extreme.listeners.deadlines.runner import OWN_PREFIX, DeadlineRunner
+from trio_extreme.listeners.deadlines.scheduler import EVENTS_PER_TRANSACTION
 from trio_extreme.listeners.dispatch.options import PlainOptions
 from trio_extreme.listeners.listener import Listener
 from trio_extreme.listeners.runners.pause_requests import Control
@@ -28,8 +29,6 @@ from trio_extreme.listeners.waiting.stalls import Waits
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import ALL, as_str
 from trio_extreme.net.runs import check_run
-
-_EVENTS_PER_TRANSACTION = 500
 
 
 class Deadlines:
@@ -181,7 +180,7 @@ class _IndexListener(Listener):
             name=rule.name,
             standby=standby,
             filter=Filter.by_stream(rule.prefix, OWN_PREFIX),
-            batch=_EVENTS_PER_TRANSACTION,
+            batch=EVENTS_PER_TRANSACTION,
             on_ahead="wait",
         )
 

@@ -20,7 +20,13 @@ from trio_extreme.checkpoints.witnesses import Known
 from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.deadlines.report import Report
 from trio_extreme.listeners.deadlines.rule import Rule
-from trio_extreme.listeners.deadlines.scheduler import IndexLost, Scheduler, mark_of, queues_with_work
+from trio_extreme.listeners.deadlines.scheduler import (
+    EVENTS_PER_TRANSACTION,
+    IndexLost,
+    Scheduler,
+    mark_of,
+    queues_with_work,
+)
 from trio_extreme.listeners.dispatch.options import PlainOptions
 from trio_extreme.listeners.failures.retry_logging import log_further_error
 from trio_extreme.listeners.runners.main_loop import PlainRunner
@@ -228,5 +234,5 @@ class DeadlineRunner(PlainRunner):
             await super()._receive(items)
         if isinstance(items[0], CaughtUp):
             scheduler.note_caught_up()
-        elif not isinstance(items[0], Notice) and self.current.has_all_stored:
+        elif not isinstance(items[0], Notice) and self.current.has_all_stored and len(items) < EVENTS_PER_TRANSACTION:
             await scheduler.gather()

@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
 from math import inf
+from typing import Any
 
 import trio
 
@@ -22,9 +23,10 @@ from trio_extreme.listeners.deadlines.rule import Rule
 from trio_extreme.listeners.run_state import Run
 from trio_extreme.listeners.sources.source import has_server
 from trio_extreme.listeners.transactions import TransactionalProgress
-from trio_extreme.model.events import Event
 from trio_extreme.model.values import Position
 from trio_extreme.net.nursery import open_plain_nursery
+
+EVENTS_PER_TRANSACTION = 500
 
 _COMMANDS = 64
 """How many streams are read at a time."""
@@ -105,12 +107,13 @@ class Scheduler:
         self._page: tuple[object, list[Row], list[_Look]] | None = None
         self._page_at = -inf
         self._timer = trio.CancelScope()
+        self._gathered = trio.Event()
         self._is_caught_up = False
         self._is_stopping = False
 
     # --- for the listener's task
 
-    async def note(self, events: Sequence[Event]) -> None:
+    async def note(self, events: Sequence[Any]) -> None:
         """Mark the streams of some events as changed, in the transaction that moves the checkpoint past them."""
         if (head := await self._table.head()) is None:
             # The next step ends this subscription, and the new index gets these events again.
@@ -136,8 +139,14 @@ class Scheduler:
             self.wake(_GATHERING)
 
     async def gather(self) -> None:
-        """During a burst, wait for further events, so that they share a transaction."""
-        await trio.sleep(_GATHERING if self._queue else 0)
+        """During a burst, let the events of many commands arrive, so that they share a transaction."""
+        self._gathered = trio.Event()
+        with self._run.stop_signal.waiting(trio.current_time() + _POLL_INTERVAL):
+            if self._queue and not self._has_enough_results():
+                await self._gathered.wait()
+
+    def _has_enough_results(self) -> bool:
+        return not self._queue or len(self._looks) - len(self._queue) >= EVENTS_PER_TRANSACTION
 
     def note_caught_up(self) -> None:
         """Begin to read streams. Before, a stream would be read again for each of its old events."""
@@ -308,6 +317,8 @@ class Scheduler:
             look.ended_at = trio.current_time()
             if not self._queue:
                 self.wake(_GATHERING)
+            if self._has_enough_results():
+                self._gathered.set()
         self._workers -= 1
 
     def _fail(self, look: _Look, error: Exception) -> Row:
