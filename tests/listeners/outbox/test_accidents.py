@@ -194,6 +194,8 @@ async def outbox_is_renamed_while_it_is_stopped(shop):
 
 @accident(repeats=1)
 async def replica_with_the_old_lock_is_cut_off(shop):
+    await shop.order(5, wanted=False)
+    await trio.sleep(1)
     await shop.start(is_moving=True)
     await (await shop.in_mail()).cut_off()
 
