@@ -103,7 +103,7 @@ async def measure(url: str, database: str, count: int, waiting: int, rounds: int
         )
         async with run_listeners(holds) as running:
             await running.settle()
-        _add_waiting(database, waiting)
+        await trio.to_thread.run_sync(_add_waiting, database, waiting)
         for number in range(rounds):
             bare = await _time_commands(seats, await _reserve(conn, f"bare-{number}", count, now))
             streams = await _reserve(conn, f"seat-{number}", count, now + _HOUR)

@@ -1,5 +1,6 @@
 """The index is read again only if it may be wrong, and is then right again without a step of the operator."""
 
+import json
 import logging
 
 import pytest
@@ -93,6 +94,22 @@ async def test_a_rollback_during_a_sweep_corrects_the_rows_that_were_swept(libra
     assert await library.deadlines().entries() != before
     await library.run_once(due=earlier)
     assert await library.deadlines().entries() == before
+
+
+@in_sqlite
+async def test_a_sweep_ends_and_is_repeated_if_another_release_writes_meanwhile(library, monkeypatch):
+    """As in a store without locks. If the sweep began again each time, it would never get to the last streams."""
+    await plan_many(library, 250)
+    await library.run_once()
+    library.note_reads(monkeypatch)
+    async with library.running(due=earlier) as running:
+        await trio.sleep(1.5)
+        ((head,),) = library.query("SELECT stream FROM trio_extreme_deadlines WHERE state = 'head'")
+        other = json.dumps(json.loads(head) | {"code": "other"})
+        library.query(f"UPDATE trio_extreme_deadlines SET stream = '{other}' WHERE state = 'head'")  # noqa: S608
+        await running.settle()
+    assert library.reads.count("0") == 2
+    assert library.reads.index("249") < len(library.reads) - library.reads[::-1].index("0")
 
 
 @in_sqlite

@@ -158,7 +158,8 @@ class DeadlineRunner(PlainRunner):
             except CheckpointMoved, DatabaseUnavailable:
                 raise
             except CheckpointError as error:
-                if isinstance(error, Misfit) or not self._has_table or await self._get_table().exists():
+                may_be_dropped = self._has_table and not isinstance(error, Misfit)
+                if not may_be_dropped or await self._get_table().exists():  # noqa: ASYNC120 - the next run finds it too
                     raise
                 # The next connection waits if a restore is running, and otherwise creates the table.
                 raise DatabaseUnavailable(f"the table {DEADLINES} was dropped") from error
