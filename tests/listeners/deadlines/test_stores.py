@@ -5,6 +5,7 @@ import re
 import sqlite3
 import time
 from contextlib import ExitStack, closing
+from textwrap import indent
 
 import pytest
 from freezegun import freeze_time
@@ -71,7 +72,7 @@ def store_at(database, folder):
 @in_face
 async def test_a_test_skips_a_day_in_one_line(face, server, tmp_path):
     api = face.module
-    with freeze_time(START, real_asyncio=True) as clock:
+    with freeze_time(START, real_asyncio=face is AIO) as clock:
         async with face.block(api.open_connection(server.settings)) as conn:
             loans = make_loans(conn, api, metadata=lambda: {"release": 7})
             deadlines = make_deadlines(loans, SqliteCheckpoints(tmp_path / "loans.db"), api)
@@ -83,6 +84,18 @@ async def test_a_test_skips_a_day_in_one_line(face, server, tmp_path):
                 await face.do(service.settle())
                 event = await face.do(conn.read_event("loan-1", 1))
     assert (event.type, json.loads(event.metadata)["release"]) == ("Fired", 7)
+
+
+def test_the_manuals_test_skips_a_day_on_trio(server, conn, tmp_path):
+    page = read_page("timers")
+    definitions = re.findall(r"```python\n(.*?)\nasync with", page, re.DOTALL)[0]
+    (test,) = re.findall(r"```py\n(.*?)```", page, re.DOTALL)
+    body = indent(f"{definitions}\n{test}", "  ")
+    main = f"async def main():\n async with trio_extreme.open_connection(sys.argv[1]) as conn:\n{body}"
+    (tmp_path / "skipping.py").write_text(f"import sys, trio, trio_extreme\n{main}\ntrio.run(main)", "utf-8")
+    with running(tmp_path, {}, "skipping", server.connection_string) as process:
+        assert process.process.wait(60) == 0, process.log
+    assert [event.type for event in conn.read_stream("seat-1")] == ["Reserved", "Expired"]
 
 
 def test_the_aggregates_must_be_of_the_same_api(conn, tmp_path):
