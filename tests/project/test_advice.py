@@ -15,6 +15,8 @@ EXEMPT = {
     # The error that includes this text has the caveat.
     "listeners/diagnostics/projection_resets.py": "remedy = ",
     "copying/consumers/partitioned_checkpoints.py": "msg = ",
+    # A new index of deadlines fires none again.
+    "checkpoints/sql/deadlines.py": "on the Deadlines",
 }
 
 

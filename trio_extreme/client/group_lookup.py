@@ -106,7 +106,7 @@ async def _fetch_pages(engine: Engine, stream: str, group: str, credentials: Cre
         if response.status == HTTPStatus.SERVICE_UNAVAILABLE:
             responses[response.status] = response
             raise NotReady("the web interface is starting")
-        return read_json(response)
+        return read_json(response)  # noqa: ASYNC910 - the caller has waited for the response
 
     is_unproven = assumes_web_port(settings)
     named = settings.replace(http_host=settings.host) if is_unproven else settings

@@ -33,7 +33,7 @@ async def require_own_web(
     `get` requests a page. `read_gossip` returns the JSON of a response, or raises the caller's error for its status.
     """
     if settings.port == Settings.port and await _is_old(get):
-        return
+        return  # noqa: ASYNC910 - the request has waited
     members: list[Any] = []
     with trio.move_on_after(settings.connect_timeout + settings.gossip_timeout):
         response = await get("/gossip")
@@ -59,7 +59,7 @@ async def _is_old(get: Callable[[str], Awaitable[Response]]) -> bool:
     with suppress(ProtocolError):
         info = read_json(await get("/info"))
         return isinstance(info, dict) and str(info.get("esVersion")).startswith(_OLD_VERSIONS)
-    return False
+    return False  # noqa: ASYNC910 - the request has waited
 
 
 def read_json(response: Response) -> Any:

@@ -193,7 +193,7 @@ class ReturnedEvents:
             self.is_working = False
             self._on_change()
 
-    async def _try_to_save(self) -> None:
+    async def _try_to_save(self) -> None:  # noqa: ASYNC910 - its loop has a checkpoint
         try:
             while self._unseen_after:
                 await self._read_unseen(self._unseen_after[0], self._nearby)
@@ -248,7 +248,7 @@ class ReturnedEvents:
         """Hand out no unseen event of `$all` unless the group is known to have no filter."""
         unseen = {place: returned for place, returned in self._at_risk.items() if returned.is_unseen}
         if self._stream != ALL or not unseen:
-            return
+            return  # noqa: ASYNC910 - its loop has a checkpoint
         with suppress(ServerError):
             if await self._engine.requests.call(ReadFilter(self._group[1]), self._credentials) is None:
                 return
@@ -289,7 +289,7 @@ class ReturnedEvents:
                     nursery.start_soon(partial(scan, start, backwards=False))
             except ExceptionGroup as errors:
                 # Both reads usually fail for the same reason.
-                raise errors.exceptions[0] from None
+                raise errors.exceptions[0] from None  # noqa: ASYNC123 - the comment above says why
             left.pop(start, None)
         self._mark_at_risk(events, shared)
         for place in events:

@@ -109,7 +109,7 @@ class LogCheck:
             if not _is_failure(error):
                 raise
             self.report(error)
-            return False
+            return False  # noqa: ASYNC910 - the read has waited
         self.is_complete = not (self._unknown or self._compares_end)
         self.on_fit(server)
         return True
@@ -127,7 +127,7 @@ class LogCheck:
         event = await self._read(checkpoint, deadline, backwards=is_between)
         return event if event is not None and event.checkpoint <= checkpoint else None
 
-    async def find_witness(self, checkpoint: int | Position, deadline: float | None = None) -> None:
+    async def find_witness(self, checkpoint: int | Position, deadline: float | None = None) -> None:  # noqa: ASYNC910 - the read has waited
         """Take the `last_event` as the witness. The consumer works without one too."""
 
         async def read() -> Witness | None:
@@ -149,7 +149,7 @@ class LogCheck:
         is_tested = any(each.checkpoint == place for each in self._unknown)
         return [Witness(place, b"")] if isinstance(place, Position) and not is_tested else []
 
-    async def _ask_each(self) -> None:
+    async def _ask_each(self) -> None:  # noqa: ASYNC910 - the read has waited
         """Keep the places whose answer is unknown. After a failure it reads on, so that all waits of rule 5 overlap."""
         unknown = []
         failure = None
@@ -188,7 +188,7 @@ class LogCheck:
                 raise CheckpointOfOtherLog(self.who, "the server cannot read its log", place) from error
             if _is_failure(error):
                 raise
-            return Answer.UNKNOWN
+            return Answer.UNKNOWN  # noqa: ASYNC910 - the read has waited
         if answer is Answer.ANOTHER:
             raise CheckpointOfOtherLog(self.who, "the server has another event", place)
         return answer
