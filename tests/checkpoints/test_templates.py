@@ -192,9 +192,10 @@ async def test_postgres_has_all_formats_and_objects_of_psycopg(make_store):
     composed = sql.SQL("{} % 2, {}").format(Decimal(5), sql.Literal("%s"))
     table = sql.Identifier("pg_catalog", "pg_am")
     template = (
-        t"SELECT {1:t}, {2:b}, {[3]}, {Jsonb({'a': 4})}, {sql.Literal('5%'):l}, {composed:q}, "
-        t"jsonb_build_array('a') ? 'a' "
-        t"FROM {table:i} WHERE amname IN ({sql.SQL(', ').join([t'{"heap"}', t'{"none"}']):q})"
+        # libcst, which the async linter uses, cannot parse adjacent template strings.
+        t"SELECT {1:t}, {2:b}, {[3]}, {Jsonb({'a': 4})}, {sql.Literal('5%'):l}, {composed:q}, "  # noqa: ISC003
+        + t"jsonb_build_array('a') ? 'a' "
+        + t"FROM {table:i} WHERE amname IN ({sql.SQL(', ').join([t'{"heap"}', t'{"none"}']):q})"
     )
     async with open_scratch_db(make_store()) as db:
         assert await db.fetchall(template) == await db.run(ask_psycopg) == [(1, 2, [3], {"a": 4}, "5%", 1, "%s", True)]
