@@ -259,7 +259,7 @@ def crash_of_the_loop(url):
 
 def frozen_date(url):
     """The node is in this process, as with the fixture `event_store_server`, so the date is frozen for it too."""
-    from freezegun import freeze_time  # noqa: PLC0415 - the group `test` leaves it out
+    from freezegun import freeze_time  # noqa: PLC0415 - it is slow to import
 
     def meet_a_rival(account):
         if not account.changes:
