@@ -160,6 +160,8 @@ def listen_after_a_fork_without_hooks(url, folder):
     child = ctypes.PyDLL(None).fork()
     if not child:
         signal.alarm(PATIENCE)
+        # Python's list of waiting threads points into the stacks of the parent's, so new threads must not reuse those.
+        threading.stack_size(32 * 2**20)
         listen("child")
         os._exit(0)
     assert os.waitpid(child, 0)[1] == 0

@@ -61,7 +61,9 @@ def test_opening_leaves_no_idle_thread_for_a_fork_to_inherit(run):
 
 
 @needs_fork
-def test_listeners_and_stores_work_after_a_fork_without_hooks(run, settings, tmp_path):
+def test_listeners_and_stores_work_after_a_fork_without_hooks(run, settings, tmp_path, monkeypatch):
+    # Otherwise glibc frees the stacks of the parent's threads, to which Python still points.
+    monkeypatch.setenv("GLIBC_TUNABLES", f"glibc.pthread.stack_cache_size={2**32}")
     write(settings, 2)
     assert run("listen_after_a_fork_without_hooks", tmp_path).split() == ["parent:6", "child:6"]
 

@@ -4,7 +4,8 @@ Trio keeps its idle worker threads in a pool, which only those hooks empty. With
 but not the threads, and waking one of those crashes Python.
 
 Rule 1: such a child never uses Trio's pool.
-Rule 2: opening a connection leaves no idle thread, because modules do that at import, just before the fork.
+Rule 2: opening a connection leaves no idle thread, because modules do that at import, just before the fork. An idle
+thread can crash the child even if nothing wakes it, because Python's list of waiting threads points into its stack.
 """
 
 import os
