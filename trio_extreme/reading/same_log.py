@@ -102,7 +102,7 @@ class LogCheck:
             self._unknown = [each for each in self._unknown if each.checkpoint > checkpoint]
         try:
             if self._compares_end:
-                await self.end.refuse_past_end(self._checkpoint)
+                await self.end.refuse_past_end(self._checkpoint)  # pyright: ignore[reportArgumentType]
                 self._compares_end = self.end.recheck_at is not None
             await self._ask_each()
         except (ServerError, TemporaryError) as error:
@@ -203,9 +203,9 @@ class LogCheck:
 
     async def _share(self, question: object, read: Callable[[], Awaitable[Any]]) -> Any:
         key = self._engine.current.servers, self._stream, question
-        self._shared = self._engine.shared_reads.setdefault(key, SharedCall(call))
+        self._shared = self._engine.shared_reads.setdefault(key, SharedCall(call))  # pyright: ignore[reportArgumentType]
         # After a reconnect, a thousand subscriptions to one stream ask the same question.
-        return await self._shared(read, is_valid=lambda known: known is Answer.SAME or isinstance(known, Witness))
+        return await self._shared(read, is_valid=lambda known: known is Answer.SAME or isinstance(known, Witness))  # pyright: ignore[reportOptionalCall]
 
     async def _read(self, place: Any, deadline: float | None = None, *, backwards: bool = False) -> Event | None:
         """Return the event in a place. If there is none, this can be its neighbour."""

@@ -20,7 +20,7 @@ def outline_of(sql: object) -> str:
         )
     if (composition := sys.modules.get("psycopg.sql")) is not None:
         if isinstance(sql, composition.Composed):
-            return "".join(map(outline_of, sql))
+            return "".join(map(outline_of, sql))  # pyright: ignore[reportArgumentType]
         if isinstance(sql, composition.SQL):
-            return str(sql.as_string())
+            return str(sql.as_string())  # pyright: ignore[reportAttributeAccessIssue]
     return "?"

@@ -102,7 +102,7 @@ async def _find_boundary(conn: Connection, stream: str, time: datetime, where: s
                     return Boundary(stream, event.checkpoint, event, first_new)
                 first_new = event
             if isinstance(reader, StreamReader):
-                hidden_end = reader.last_number if first_new is None else first_new.checkpoint - 1
+                hidden_end = reader.last_number if first_new is None else first_new.checkpoint - 1  # pyright: ignore[reportOperatorIssue]
     except StreamNotFound as error:
         if remedy := explain_member(stream):
             raise CheckpointError(f"{where}: the server has no stream {stream!r}: {remedy}") from None

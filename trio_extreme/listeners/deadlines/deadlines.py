@@ -168,7 +168,7 @@ class Deadlines:
 class _IndexListener(Listener):
     """The listener that keeps the index."""
 
-    _runner: DeadlineRunner
+    _runner: DeadlineRunner  # pyright: ignore[reportIncompatibleVariableOverride]
 
     def __init__(self, rule: Rule, checkpoints: Checkpoints, *, standby: bool) -> None:
         self._rule = rule

@@ -60,7 +60,10 @@ def mark_of(position: Position, id_bytes: bytes) -> str:
 
 def queues_with_work(now: float, counts: dict[State, int]) -> list[Queue]:
     timed = (State.WAITING, State.FAILING)
-    return [Queue(state, counts[state], *(("AND due <= %s", (now,)) if state in timed else ())) for state in _SHARES]
+    return [
+        Queue(state, counts[state], "AND due <= %s", (now,)) if state in timed else Queue(state, counts[state])
+        for state in _SHARES
+    ]
 
 
 @dataclass(slots=True, eq=False)

@@ -25,7 +25,7 @@ from trio_extreme.model.values import ALL, END, Credentials, DeleteResult, Posit
 
 
 class _OutboxListener(Listener):
-    def _new_progress(self, gaps: GapCheck, *_: Any) -> Progress:
+    def _new_progress(self, gaps: GapCheck, *_: Any, **__: Any) -> Progress:
         ledger = cast("Ledger", self._checkpoints)
         ledger.attach(gaps.source)
         return OutboxProgress(ledger, self._name)

@@ -134,7 +134,7 @@ def _arguments_of(form: Any) -> Arguments:
     if not all(isinstance(each, TypeVar) for each in parameters):
         # With `*Ts`, the position does not tell which argument belongs to a parameter.
         return {}
-    arguments = dict(zip(parameters, get_args(form), strict=False))
+    arguments: dict[TypeVar, Any] = dict(zip(parameters, get_args(form), strict=False))
     for parameter in parameters:
         if parameter not in arguments and parameter.has_default():
             arguments[parameter] = _substitute(parameter.__default__, arguments)
@@ -149,4 +149,4 @@ def _substitute(form: Any, arguments: Arguments) -> Any:
     new = tuple(_substitute(each, arguments) for each in old)
     if all(one is other for one, other in zip(old, new, strict=True)):
         return form
-    return class_of(form)[new if len(new) > 1 else new[0]]
+    return class_of(form)[new[0] if len(new) == 1 else new]
