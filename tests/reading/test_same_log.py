@@ -296,7 +296,8 @@ TABLE = [
 
 
 async def check(version, log, consume):
-    async with (REPLACED | UNCHANGED)[log](version) as (conn, happen):
+    open_log = (REPLACED | UNCHANGED)[log]
+    async with open_log(version) as (conn, happen):
         try:
             outcome = await consume(conn, happen)
         except CheckpointError:
