@@ -41,7 +41,7 @@ _TIMED_MAILS = 300
 
 
 class Cost(NamedTuple):
-    """What all replicas together have caused, for one unit of work."""
+    """The cost of one unit of work, summed over all replicas."""
 
     requests: float
     events: float

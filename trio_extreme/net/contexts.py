@@ -14,6 +14,7 @@ async def run_in[*Ts, T](context: Context, function: Callable[[*Ts], Coroutine[A
     try:
         request = context.run(coroutine.send, None)
     except StopIteration as returned:
+        # `StopIteration.value` is the coroutine's result, but has no type.
         return returned.value  # type: ignore[no-any-return]  # noqa: ASYNC910 - the function decides whether it waits
     return await resume_in(context, coroutine, request)
 

@@ -187,11 +187,13 @@ def test_a_lost_database_neither_ends_the_service_nor_skips_a_deadline(conn, dat
             for _ in range(8):
                 query(database, f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE {others}")  # noqa: S608
                 times.append(START + HOUR)
+                # The service runs in another thread on the real clock, and needs time to reconnect.
                 time.sleep(0.2)
         else:
             with closing(sqlite3.connect(tmp_path / "loans.db", isolation_level=None)) as db:
                 db.execute("BEGIN EXCLUSIVE")
                 times.append(START + HOUR)
+                # The lock must last until the service, on the real clock, has tried to use the database.
                 time.sleep(1.5)
         plan(conn, {2: HOUR})
         wait_until(lambda: fired(conn) == ["1 return", "2 return"])

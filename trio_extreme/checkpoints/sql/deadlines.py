@@ -56,7 +56,7 @@ _HEAD = "head"
 
 
 class State(StrEnum):
-    """What is known about a stream."""
+    """The state of a stream in the index."""
 
     #: It has a new event. `due` is the time of that event.
     CHANGED = "changed"

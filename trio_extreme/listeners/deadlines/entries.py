@@ -36,6 +36,7 @@ class NoSuchDeadline(CheckpointError):
 async def list_entries(session: Session, states: Iterable[str]) -> list[DeadlineEntry]:
     table = await _find_table(session)
     return [
+        # Callers pass only states from `LISTED`, whose type is wider than the field's.
         DeadlineEntry(row.stream, state, _time_of(row.due), row.failures, row.error)  # type: ignore[arg-type]
         for state in states
         for row in await table.read_all(state)

@@ -45,7 +45,7 @@ def fingerprint_of(*roots: object) -> str:
     walk = _Walk()
     try:
         walk.add(roots)
-    except Exception:  # noqa: BLE001 - rule 1. The objects are the program's, and can raise anything
+    except Exception:  # noqa: BLE001 - the program's objects can raise anything, and in doubt the digest changes
         return uuid4().hex
     return walk.digest.hexdigest()[:32]
 

@@ -293,6 +293,7 @@ class Scheduler:
             await self._table.write(head, rows)
             return head
 
+        # `handle_again` returns the result of `write`, but is typed for any handler.
         return await self._progress.handle_again(write, None)  # type: ignore[return-value]
 
     def _adopt(self, head: Head) -> Head:

@@ -63,6 +63,7 @@ async def _confirm_gone(source: Source, anchor: Anchor, who: str) -> None:
     """Raise unless the anchor's stream has lost all events up to it. Any that is left would be handled again."""
     if (event := await source.read_record(anchor.stream, anchor.number)) is not None and str(event.id) == anchor.id:
         raise TemporaryError(f"{source.stream!r} has no link to event {anchor.number} of {anchor.stream!r} yet")
+    # `read_record` is typed for numbers, and passes END on to `read_event`, which accepts it.
     if event is None and (last := await source.read_record(anchor.stream, END)) is not None:  # type: ignore[arg-type]
         event = last if last.number < anchor.number else None
     if event is not None:

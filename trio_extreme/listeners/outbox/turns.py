@@ -72,6 +72,7 @@ class Turns:
         try:
             outcome = await self._claim_and_call(event)
         except Exception as error:
+            # Whatever has failed, the claim must not outlast this attempt.
             await self._release(None if isinstance(error, CheckpointMoved) else type(error).__name__)  # noqa: ASYNC120 - the next run gets the event
             raise
         if outcome is STOP:
