@@ -1,20 +1,17 @@
 """The page for browsers: its views, and who may see them."""
 
-import json
-
 import pytest
 import trio
 
 from tests.support.grpc_nodes import open_over_grpc
 from tests.support.other_clients import create_as_other_clients
+from tests.support.page_views import LOCAL, numbers, view
 from trio_extreme import ALL, START, Filter, NakAction, NewEvent, PersistentSettings, open_admin
 from trio_extreme.browsing import make_page, serve_page
 from trio_extreme.embedded import open_node
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.net.http import Request, exchange
 from trio_extreme.testing import browse
-
-LOCAL = ("host", "127.0.0.1:2113")
 
 
 @pytest.fixture
@@ -27,16 +24,6 @@ async def node():
 async def page(node, conn):
     async with open_admin(node.settings, connect=node.connect) as admin:
         yield make_page(conn, admin)
-
-
-async def view(page, target, *, status=200):
-    response = await page(Request("GET", f"/web/view/{target}", (LOCAL,)))
-    assert response.status == status, response.body
-    return json.loads(response.body)
-
-
-def numbers(answer):
-    return [int(event["number"]) for event in answer["events"]]
 
 
 async def test_a_stream_is_paged_from_its_end(conn, page, autojump_clock):

@@ -7,9 +7,8 @@ from urllib.parse import quote, urlencode
 import pytest
 import trio
 
-from tests.browsing.test_operator_views import KATE, both_protocols, every_server, open_page
-from tests.browsing.test_page import numbers, view
 from tests.support.helpers import new_events
+from tests.support.page_views import KATE, both_protocols, every_server, numbers, open_page, view
 from trio_extreme import ANY, Acl, NewEvent, StreamMetadata
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")

@@ -2,9 +2,9 @@
 
 import trio
 
-from tests.browsing.test_page import view
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
+from tests.support.page_views import view
 from trio_extreme import DeadLetter, SqliteCheckpoints, open_admin, open_connection
 from trio_extreme.browsing import make_page
 from trio_extreme.checkpoints.threads import run_inline
