@@ -217,7 +217,7 @@ def test_a_partition_that_was_behind_skips_nothing(shop):
     shop.stream = "$ce-order"
     shop.options = {"partitions": 2}
     shop.lose_orders(range(1, 9), "mailer")
-    # As if one partition had been stuck at its first event. Its witness is a lost event of the other partition.
+    # As if one partition had been stuck at its first event. Its event reference is a lost event of the other partition.
     behind = f"regexp_replace(checkpoint, ': .*', ': -1@$ce-order;9={uuid4()}')"
     shop.model.query(f"UPDATE trio_extreme_checkpoints SET checkpoint = {behind} WHERE name = 'mailer'")  # noqa: S608 - ours
     shop.order(10, 11, 12)

@@ -8,7 +8,7 @@ import pytest
 from tests.support.helpers import new_events
 from tests.support.listening import listen, running
 from trio_extreme import STOP, Event, Listener, MemoryCheckpoints
-from trio_extreme.reading.witnesses import Witness
+from trio_extreme.reading.event_refs import EventRef
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
@@ -40,8 +40,8 @@ async def test_a_list_needs_one_text_and_its_events_are_not_kept(conn, texts, mo
     async def handle(_):
         pass
 
-    made, original, store = [], Witness.__str__, MemoryCheckpoints()
-    monkeypatch.setattr(Witness, "__str__", lambda witness: made.append(witness) or original(witness))
+    made, original, store = [], EventRef.__str__, MemoryCheckpoints()
+    monkeypatch.setattr(EventRef, "__str__", lambda event_ref: made.append(event_ref) or original(event_ref))
     async with running(listener := listen(conn, handle, checkpoints=store)):
         await listener.reached(19)
         assert (await store.load("people"), len(made) <= 2) == (texts[-1], True)

@@ -133,7 +133,7 @@ BUSY_TASKS = (
     "Channel._serve",
     "ClientConnection._write",
     "GrpcSession._carry_out",
-    "Errand._work",
+    "BackgroundStep._work",
 )
 
 

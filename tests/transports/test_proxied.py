@@ -13,7 +13,7 @@ from tests.support.proxy import open_proxy
 from tests.support.service_user import ADMIN, SERVICE
 from tests.transports.following import following
 from trio_extreme.grpc import client_connection, consuming
-from trio_extreme.grpc.subscribing import MIN_STAY
+from trio_extreme.grpc.subscribing import MIN_CALL_TIME
 
 pytestmark = [pytest.mark.slow, pytest.mark.service_user]
 
@@ -142,7 +142,7 @@ async def test_a_reload_disturbs_nothing_and_frees_the_old_connection(node):
                 assert event.number == number
                 await group.ack(event)
                 await trio.sleep(6)
-            await trio.sleep(MIN_STAY)
+            await trio.sleep(MIN_CALL_TIME)
             assert len(proxy.frontends) == 1
     assert [item for item in caught_up if isinstance(item, int)] == live == list(range(5))
 
@@ -153,7 +153,7 @@ async def test_a_slow_consumer_leaves_a_reloaded_proxy_after_its_acks_and_gets_n
     async with behind_proxy(node) as (proxy, proxied), proxied.subscribe_persistent("people", "g") as group:
         held = [await anext(group) for _ in range(3)]
         proxy.reload()
-        await trio.sleep(MIN_STAY + 1)
+        await trio.sleep(MIN_CALL_TIME + 1)
         await group.ack(*held)
         await trio.sleep(1)
         assert proxy.calls["PersistentSubscriptions/Read"] == 2

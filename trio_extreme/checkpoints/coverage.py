@@ -83,7 +83,7 @@ class Coverage:
 
     @cached_property
     def text(self) -> str:
-        """What follows the witness in a stored text."""
+        """What follows the event reference in a stored text."""
         return self.mark + self.record
 
     def without_positions(self) -> Coverage:

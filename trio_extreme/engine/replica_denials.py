@@ -51,11 +51,11 @@ class ReplicaDenials:
         self,
         settings: Settings,
         current: CurrentSession,
-        visit_leader: Callable[[NodeAddress], AbstractAsyncContextManager[RequestManager]],
+        connect_to_leader: Callable[[NodeAddress], AbstractAsyncContextManager[RequestManager]],
     ) -> None:
         self._settings = settings
         self._current = current
-        self._visit_leader = visit_leader
+        self._connect_to_leader = connect_to_leader
         self._answers: dict[tuple[EncodedCredentials, str], _Answer] = {}
 
     async def may_pass(self, request: PendingRequest[Any], denial: AccessDenied) -> bool:
@@ -88,7 +88,7 @@ class ReplicaDenials:
     async def _ask(self, leader: Endpoint, key: tuple[EncodedCredentials, str], deadline: float) -> _Answer:
         deadline = min(deadline, trio.current_time() + self._settings.attempt_timeout)
         try:
-            async with self._visit_leader(locate(self._settings, leader, is_master=True)) as requests:
+            async with self._connect_to_leader(locate(self._settings, leader, is_master=True)) as requests:
                 await _read_from(requests, *key, deadline)
         except AccessDenied:
             return _Answer(trio.current_time(), may_pass=False)  # noqa: ASYNC910 - the call has waited

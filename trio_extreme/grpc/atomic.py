@@ -99,7 +99,7 @@ async def append_atomically(exchange: Exchange, operation: AppendAtomically) -> 
         raise ProtocolError("the peer answered an atomic append without the event number of each stream")
     # The answer to a retry has no position if its streams were deleted since.
     position = Position(answer.position, answer.position) if answer.position > 0 else None
-    return AtomicResult(numbers[operation.witness.stream], numbers, position)
+    return AtomicResult(numbers[operation.primary.stream], numbers, position)
 
 
 def _split_by_stream(request: Any, operation: AppendAtomically) -> list[Message]:
@@ -127,7 +127,7 @@ async def _ask(exchange: Exchange, name: str, *messages: Message) -> Any:
 def _explain(failure: CallFailed, operation: AppendAtomically) -> TrioExtremeError | RetryLater | CallFailed:  # noqa: PLR0911 - one for each kind
     """Return the error for a reason of protocol v2, or else the failure."""
     if failure.status == Status.INTERNAL and _NO_FIRST_CONFLICT in failure.details:
-        return PartlyRepeated(operation.witness, operation.parts)
+        return PartlyRepeated(operation.primary, operation.parts)
     status = read_rich_status(failure)
     match status.reason:
         case "APPEND_CONSISTENCY_VIOLATION" | "STREAM_REVISION_CONFLICT" | "STREAM_TOMBSTONED" | "STREAM_DELETED":
@@ -143,7 +143,7 @@ def _explain(failure: CallFailed, operation: AppendAtomically) -> TrioExtremeErr
         case "SERVER_NOT_READY" | "SERVER_OVERLOADED":
             return not_ready(is_busy=status.reason == "SERVER_OVERLOADED")
         case "OPERATION_TIMEOUT":
-            return write_timed_out(operation.witness.stream)
+            return write_timed_out(operation.primary.stream)
     return BadRequest(reason_of(failure)) if status.reason in _REFUSED else failure
 
 
@@ -151,7 +151,7 @@ def _explain_conflict(status: RichStatus, operation: AppendAtomically) -> TrioEx
     if status.reason == "STREAM_REVISION_CONFLICT":
         found = status.find(stream_errors.StreamRevisionConflictErrorDetails)
         conflict = WrongExpectedVersion(found.stream, found.expected_revision, found.actual_revision)
-        return AtomicRefusal(operation.witness, [conflict], is_complete=False)
+        return AtomicRefusal(operation.primary, [conflict], is_complete=False)
     if status.reason != "APPEND_CONSISTENCY_VIOLATION":
         return operation.deleted(status.find(stream_errors.StreamTombstonedErrorDetails).stream)
     states = [one.stream_state for one in status.find(stream_errors.AppendConsistencyViolationErrorDetails).violations]
@@ -161,4 +161,4 @@ def _explain_conflict(status: RichStatus, operation: AppendAtomically) -> TrioEx
         if state.actual_state in (_SOFT_DELETED, _TOMBSTONED):
             return StreamDeleted(state.stream, perhaps_softly=state.actual_state == _SOFT_DELETED)
     conflicts = [WrongExpectedVersion(state.stream, state.expected_state, state.actual_state) for state in states]
-    return AtomicRefusal(operation.witness, conflicts, is_complete=True)
+    return AtomicRefusal(operation.primary, conflicts, is_complete=True)

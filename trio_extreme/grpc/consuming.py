@@ -24,7 +24,7 @@ from trio_extreme.grpc.leaving import give_back, leave
 from trio_extreme.grpc.messages import METHODS
 from trio_extreme.grpc.reading import find_last_number
 from trio_extreme.grpc.refusals import hides_its_cause
-from trio_extreme.grpc.subscribing import MIN_STAY, SHORT_LIFE
+from trio_extreme.grpc.subscribing import MIN_CALL_TIME, SHORT_LIFE
 from trio_extreme.model.values import ALL
 from trio_extreme.operations.checks import NO_GROUP, CheckLeader
 from trio_extreme.operations.persistent import Connect, Settlement
@@ -140,11 +140,11 @@ class Consumer:
             call.on_receive = self._receive
             self._receive()
             while not call.is_done and trio.current_time() < self._drain_until:
-                is_due = self._drain_until < inf or (call.is_retiring and trio.current_time() >= began + MIN_STAY)
+                is_due = self._drain_until < inf or (call.is_retiring and trio.current_time() >= began + MIN_CALL_TIME)
                 if is_due and self._request.mailbox.is_settled:
                     return True
                 is_early = call.is_retiring and not is_due
-                await self._wait_until(began + MIN_STAY if is_early else self._drain_until)
+                await self._wait_until(began + MIN_CALL_TIME if is_early else self._drain_until)
             if type(call.error) is CallCut and trio.current_time() >= began + SHORT_LIFE:
                 # A proxy ends a call that is silent for long.
                 return self._request.mailbox.is_settled

@@ -1,9 +1,9 @@
 """An append to several streams, which is written whole or not at all.
 
-For the engine it is an append to one of them, its *witness*, because any stream shows whether all were written. The
-witness is the stream whose expected version protects a retry best. That matters after a restart or an election: a
-server then recognises a retry only if every stream expects a number or NO_STREAM. If only some do, it refuses the retry
-although it was written, and the engine then finds the events in the witness.
+For the engine it is an append to one of them, its *primary stream*, because any stream shows whether all were written.
+The primary stream is the one whose expected version protects a retry best. That matters after a restart or an
+election: a server then recognises a retry only if every stream expects a number or NO_STREAM. If only some do, it
+refuses the retry although it was written, and the engine then finds the events in the primary stream.
 """
 
 from collections.abc import Mapping, Sequence
@@ -39,7 +39,7 @@ class Part(NamedTuple):
 
 
 class AtomicResult(NamedTuple):
-    """The last number of the witness, and those of the streams as far as they are known."""
+    """The last number of the primary stream, and those of the streams as far as they are known."""
 
     last: int
     numbers: Mapping[str, int]
@@ -51,14 +51,14 @@ class AtomicResult(NamedTuple):
 
 
 class AtomicRefusal(WrongExpectedVersion):
-    """The streams that conflict, as the engine needs them: its own attributes are those of the witness.
+    """The streams that conflict, as the engine needs them: its own attributes are those of the primary stream.
 
     Unless it `is_complete`, other streams may conflict too.
     """
 
-    def __init__(self, witness: Part, conflicts: Sequence[WrongExpectedVersion], *, is_complete: bool) -> None:
-        actual = next((one.actual for one in conflicts if one.stream == witness.stream), None)
-        super().__init__(witness.stream, witness.expected, actual)
+    def __init__(self, primary: Part, conflicts: Sequence[WrongExpectedVersion], *, is_complete: bool) -> None:
+        actual = next((one.actual for one in conflicts if one.stream == primary.stream), None)
+        super().__init__(primary.stream, primary.expected, actual)
         self.args = (", and ".join(map(str, conflicts)),)
         self.conflicts = tuple(conflicts)
         self.is_complete = is_complete
@@ -67,11 +67,11 @@ class AtomicRefusal(WrongExpectedVersion):
 class PartlyRepeated(AtomicRefusal):
     """Some streams have their events already, and the others would accept theirs. 25.1 does not say which."""
 
-    def __init__(self, witness: Part, parts: Sequence[Part]) -> None:
+    def __init__(self, primary: Part, parts: Sequence[Part]) -> None:
         conflict = WrongExpectedVersion("", None, None)
         names = ", ".join(repr(part.stream) for part in parts)
         conflict.args = (f"some of the streams {names} already have events with these ids, and others do not",)
-        super().__init__(witness, [conflict], is_complete=False)
+        super().__init__(primary, [conflict], is_complete=False)
 
 
 class OneIsDeleted(StreamDeleted):
@@ -92,13 +92,13 @@ class AppendAtomically(Operation[AtomicResult]):
     def __init__(self, parts: Sequence[Part], checks: Mapping[str, int]) -> None:
         self.parts = parts
         self.checks = checks
-        witness = max(parts, key=lambda part: (part.expected >= 0, part.expected == NO_STREAM))
-        self.witness = witness
-        self.lookup_stream = witness.stream
-        self.is_unconditional = witness.expected < NO_STREAM
-        self.resend = rule_for_append(witness.expected, is_empty=False)
+        primary = max(parts, key=lambda part: (part.expected >= 0, part.expected == NO_STREAM))
+        self.primary = primary
+        self.lookup_stream = primary.stream
+        self.is_unconditional = primary.expected < NO_STREAM
+        self.resend = rule_for_append(primary.expected, is_empty=False)
         # As for an append, a stream and its metadata share one order.
-        streams = (witness.stream, *(part.stream for part in parts), *checks)
+        streams = (primary.stream, *(part.stream for part in parts), *checks)
         self.changed_stream, *self.other_streams = dict.fromkeys(stream.removeprefix("$$") for stream in streams)
 
     @property
@@ -107,11 +107,11 @@ class AppendAtomically(Operation[AtomicResult]):
 
     @property
     def lookup_ids(self) -> Sequence[UUID]:
-        return [event.id for event in self.witness.events]
+        return [event.id for event in self.primary.events]
 
-    def found(self, first: int, last: int) -> AtomicResult:  # noqa: ARG002 - the witness knows its count
+    def found(self, first: int, last: int) -> AtomicResult:  # noqa: ARG002 - the primary stream knows its count
         numbers = {part.stream: part.expected + len(part.events) for part in self.parts if part.expected >= 0}
-        return AtomicResult(last, numbers | {self.witness.stream: last}, None)
+        return AtomicResult(last, numbers | {self.primary.stream: last}, None)
 
     def is_conclusive(self, refusal: ServerError) -> bool:
         """True if one written stream is still at its number, and another stream has passed its own for good."""

@@ -1,13 +1,13 @@
 """Is this still the same log? `LogCheck` asks the server, for subscriptions, listeners, `reached` and `patch`.
 
 Rule 1: a checkpoint past the end means another log, but only the leader can confirm that (`leaders_end.py`).
-Rule 2: so does another event in the place of the witness, or a position at which no record begins, on any node.
+Rule 2: so does another event in the place of the event reference, or a position at which no record begins, on any node.
 Rule 3: a missing event leaves the answer unknown, because a follower may lag. The consumer continues, and asks again
 before each delivery. Once the server has sent something later, the event counts as deleted.
 Rule 4: a failed read leaves the answer unknown too, but the consumer waits.
-Rule 5: if a read keeps failing while the end of the log can be read, the wait ends in two cases. A witness before the
-checkpoint counts as missing, because the consumer needs nothing from that part of the log, which may be in an archive.
-And a failure without a reason counts as rule 2, because gRPC gives none before 24.10.
+Rule 5: if a read keeps failing while the end of the log can be read, the wait ends in two cases. An event reference
+before the checkpoint counts as missing, because the consumer needs nothing from that part of the log, which may be in
+an archive. And a failure without a reason counts as rule 2, because gRPC gives none before 24.10.
 """
 
 from collections.abc import Awaitable, Callable
@@ -33,9 +33,9 @@ from trio_extreme.operations.reading import (
     ReadStream,
     is_unreadable_position,
 )
-from trio_extreme.reading.errand import SharedCall
+from trio_extreme.reading.background_step import SharedCall
+from trio_extreme.reading.event_refs import Answer, EventRef
 from trio_extreme.reading.leaders_end import EndCheck, logger
-from trio_extreme.reading.witnesses import Answer, Witness
 
 RETRY_DELAY = 1.0
 _PATIENCE = 10.0
@@ -50,7 +50,7 @@ class CheckpointOfOtherLog(CheckpointError):
         self.ours = ours
 
 
-Misfit = CheckpointBeyondEnd | CheckpointOfOtherLog
+CheckpointMismatch = CheckpointBeyondEnd | CheckpointOfOtherLog
 """The errors to which `on_ahead` applies."""
 
 
@@ -61,7 +61,7 @@ class LogCheck:
         self.who = who
         self.end = EndCheck(engine, who, stream, credentials)
         #: The furthest event that the consumer has received.
-        self.witness: Witness | None = None
+        self.event_ref: EventRef | None = None
         #: A checkpoint that the consumer's own reads may not test, such as that of its furthest partition.
         self.furthest: Any = None
         #: Gets each server that admits the consumer.
@@ -73,30 +73,30 @@ class LogCheck:
         self._credentials = credentials
         self._checkpoint: Any = None
         self._compares_end = False
-        # A witness without an id stands for a position at which a record must begin.
-        self._unknown: list[Witness] = []
+        # An event reference without an id stands for a position at which a record must begin.
+        self._unknown: list[EventRef] = []
         self._failing_since: dict[tuple[int, Any], float] = {}
         self._report_at = -inf
         # The engine keeps a shared read for as long as a consumer refers to it.
         self._shared: SharedCall[Any] | None = None
 
     def note(self, event: Event) -> None:
-        """Take a received event as the witness, unless another partition of the listener is further."""
+        """Take a received event as the event reference, unless another partition of the listener is further."""
         checkpoint = event.checkpoint
-        if self.witness is None or self.witness.checkpoint < checkpoint:
-            self.witness = Witness(checkpoint, event.id_bytes)
+        if self.event_ref is None or self.event_ref.checkpoint < checkpoint:
+            self.event_ref = EventRef(checkpoint, event.id_bytes)
 
     def begin(self, checkpoint: Any, *, tests_position: bool) -> None:
         """Begin to check a server, for a consumer at a checkpoint. That is None unless it came from a server."""
         self._compares_end = self.furthest is not None and (checkpoint is None or checkpoint < self.furthest)
         self._checkpoint = self.furthest if self._compares_end else checkpoint
-        self._unknown = [self.witness] if self.witness else []
+        self._unknown = [self.event_ref] if self.event_ref else []
         if tests_position or self._compares_end:
             self._unknown += self._untested_position()
         self.is_complete = False
 
     async def admits(self, checkpoint: Any) -> bool:
-        """Return whether the consumer may continue from a checkpoint, or has to wait. Raises `Misfit`."""
+        """Return whether the consumer may continue from a checkpoint, or has to wait. Raises `CheckpointMismatch`."""
         server = self._engine.current.servers
         if checkpoint is not None and (self._checkpoint is None or checkpoint > self._checkpoint):
             self._unknown = [each for each in self._unknown if each.checkpoint > checkpoint]
@@ -115,7 +115,7 @@ class LogCheck:
         return True
 
     async def wait(self) -> Answer:
-        """Check the current server for a consumer without a subscription. Raises `Misfit`."""
+        """Check the current server for a consumer without a subscription. Raises `CheckpointMismatch`."""
         self.begin(None, tests_position=True)
         while not await self.admits(None):  # noqa: ASYNC110 - a server does not announce its recovery
             await trio.sleep(RETRY_DELAY)
@@ -127,15 +127,15 @@ class LogCheck:
         event = await self._read(checkpoint, deadline, backwards=is_between)
         return event if event is not None and event.checkpoint <= checkpoint else None
 
-    async def find_witness(self, checkpoint: int | Position, deadline: float | None = None) -> None:  # noqa: ASYNC910 - the read has waited
-        """Take the `last_event` as the witness. The consumer works without one too."""
+    async def find_event_ref(self, checkpoint: int | Position, deadline: float | None = None) -> None:  # noqa: ASYNC910 - the read has waited
+        """Take the `last_event` as the event reference. The consumer works without one too."""
 
-        async def read() -> Witness | None:
+        async def read() -> EventRef | None:
             event = await self.last_event(checkpoint, deadline)
-            return None if event is None else Witness(event.checkpoint, event.id_bytes)
+            return None if event is None else EventRef(event.checkpoint, event.id_bytes)
 
         with suppress(ServerError, TemporaryError, FrameTooLarge):
-            self.witness = await self._share(checkpoint, read)
+            self.event_ref = await self._share(checkpoint, read)
 
     def report(self, error: Exception, reaction: str = "waits for the server") -> None:
         """Log a failed read, at most once a minute."""
@@ -143,37 +143,37 @@ class LogCheck:
             self._report_at = trio.current_time() + FIRST_REMINDER
             logger.warning("%s %s: %s", self.who, reaction, error)
 
-    def _untested_position(self) -> list[Witness]:
+    def _untested_position(self) -> list[EventRef]:
         """Return the checkpoint as a place to read, if it is a position that no other read tests."""
         place = self._checkpoint
         is_tested = any(each.checkpoint == place for each in self._unknown)
-        return [Witness(place, b"")] if isinstance(place, Position) and not is_tested else []
+        return [EventRef(place, b"")] if isinstance(place, Position) and not is_tested else []
 
     async def _ask_each(self) -> None:  # noqa: ASYNC910 - the read has waited
         """Keep the places whose answer is unknown. After a failure it reads on, so that all waits of rule 5 overlap."""
         unknown = []
         failure = None
-        for witness in self._unknown:
+        for event_ref in self._unknown:
             try:
-                if await self._ask(witness) is Answer.UNKNOWN:
-                    unknown.append(witness)
+                if await self._ask(event_ref) is Answer.UNKNOWN:
+                    unknown.append(event_ref)
             except ServerError as error:
                 if isinstance(error, TemporaryError):
                     raise
                 failure = failure or error
-                # The witness may never answer. This loop reaches the new place too.
+                # The event reference may never answer. This loop reaches the new place too.
                 self._unknown += self._untested_position()
         if failure is not None:
             raise failure
         self._unknown = unknown
 
-    async def _ask(self, witness: Witness) -> Answer:
+    async def _ask(self, event_ref: EventRef) -> Answer:
         """Return the answer of one place in the log. Raises `CheckpointOfOtherLog`, and the error of a failed read."""
-        place = witness.checkpoint
+        place = event_ref.checkpoint
         key = self._engine.current.servers, place
         since = self._failing_since.pop(key, trio.current_time())
         try:
-            answer: Answer = await self._share(witness, partial(self._compare, witness))
+            answer: Answer = await self._share(event_ref, partial(self._compare, event_ref))
         except (ServerError, FrameTooLarge) as error:
             is_refused = is_unreadable_position(error)
             if isinstance(error, LogReadFailed) or (is_refused and NO_REASON.search(str(error))):
@@ -193,19 +193,19 @@ class LogCheck:
             raise CheckpointOfOtherLog(self.who, "the server has another event", place)
         return answer
 
-    async def _compare(self, witness: Witness) -> Answer:
-        event = await self._read(witness.checkpoint)
-        if event is not None and not witness.id_bytes:
+    async def _compare(self, event_ref: EventRef) -> Answer:
+        event = await self._read(event_ref.checkpoint)
+        if event is not None and not event_ref.id_bytes:
             return Answer.SAME
-        if event is None or event.checkpoint != witness.checkpoint:
+        if event is None or event.checkpoint != event_ref.checkpoint:
             return Answer.UNKNOWN
-        return witness.compare(event.link or event, event if event.resolved else None)
+        return event_ref.compare(event.link or event, event if event.resolved else None)
 
     async def _share(self, question: object, read: Callable[[], Awaitable[Any]]) -> Any:
         key = self._engine.current.servers, self._stream, question
         self._shared = self._engine.shared_reads.setdefault(key, SharedCall(call))  # pyright: ignore[reportArgumentType]
         # After a reconnect, a thousand subscriptions to one stream ask the same question.
-        return await self._shared(read, is_valid=lambda known: known is Answer.SAME or isinstance(known, Witness))  # pyright: ignore[reportOptionalCall]
+        return await self._shared(read, is_valid=lambda known: known is Answer.SAME or isinstance(known, EventRef))  # pyright: ignore[reportOptionalCall]
 
     async def _read(self, place: Any, deadline: float | None = None, *, backwards: bool = False) -> Event | None:
         """Return the event in a place. If there is none, this can be its neighbour."""

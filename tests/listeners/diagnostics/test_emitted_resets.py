@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from tests.listeners.diagnostics.test_projection_resets import remove_witness, run_to_end, stops
+from tests.listeners.diagnostics.test_projection_resets import remove_event_ref, run_to_end, stops
 from tests.sessions.steps import always_both_protocols
 from tests.support.listening import listen
 from trio_extreme import MemoryCheckpoints, NewEvent, SqliteCheckpoints, open_admin, run_listeners
@@ -49,15 +49,15 @@ async def test_a_reset_stops_a_running_listener(conn, reset, seen, stream):
 
 
 @each_stream
-@pytest.mark.parametrize("has_witness", [True, False])
-async def test_a_reset_stops_each_start_until_the_rebuild(conn, reset, seen, path, *, stream, has_witness):
+@pytest.mark.parametrize("has_event_ref", [True, False])
+async def test_a_reset_stops_each_start_until_the_rebuild(conn, reset, seen, path, *, stream, has_event_ref):
     async def clear(db):
         seen.checkpoints.clear()
 
     await run_to_end(conn, seen, store := SqliteCheckpoints(path, run_sync=run_inline), stream)
-    if not has_witness:
+    if not has_event_ref:
         async with store.hold(stream):
-            await remove_witness(store, stream)
+            await remove_event_ref(store, stream)
     await reset(stream)
     for _ in range(2):
         with stops("reset"):
@@ -89,7 +89,7 @@ async def test_events_that_have_inherited_the_metadata_stop_nothing(conn, seen, 
 
 async def test_a_truncation_of_handled_events_is_no_reset(conn, node, reset, seen, store):
     await run_to_end(conn, seen, store, "sold")
-    await remove_witness(store, "sold")
+    await remove_event_ref(store, "sold")
     await conn.update_metadata("sold", truncate_before=3)
     await conn.append("order-3", NewEvent.json("Placed", {}))
     await node.wait_for_projections()

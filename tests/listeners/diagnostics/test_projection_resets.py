@@ -50,7 +50,7 @@ async def run_to_end(conn, seen, store, stream="large", **options):
         await listener.catch_up()
 
 
-async def remove_witness(store, name):
+async def remove_event_ref(store, name):
     """Leave the checkpoint as an operator or release 0.14 stores it."""
     await store.store(name, (await store.load(name)).partition(";")[0])
 
@@ -59,7 +59,7 @@ def stops(change):
     return pytest.raises(CheckpointError, match=f"projection that writes .* {change},")
 
 
-each_text = pytest.mark.parametrize("has_witness", [True, False])
+each_text = pytest.mark.parametrize("has_event_ref", [True, False])
 
 
 @pytest.mark.parametrize("options", [{}, {"resolve_links": False, "page_size": 1}, {"concurrency": 2}])
@@ -82,13 +82,15 @@ async def test_a_reset_stops_a_running_listener(conn, node, admin, seen, *, opti
 
 @each_text
 @pytest.mark.parametrize("earlier_resets", [0, 1])
-async def test_a_reset_between_two_processes_stops_each_start(conn, node, admin, seen, *, has_witness, earlier_resets):
+async def test_a_reset_between_two_processes_stops_each_start(
+    conn, node, admin, seen, *, has_event_ref, earlier_resets
+):
     await place(conn, node)
     for _ in range(earlier_resets):
         await reset(admin, node)
     await run_to_end(conn, seen, store := MemoryCheckpoints(), STREAM)
-    if not has_witness:
-        await remove_witness(store, STREAM)
+    if not has_event_ref:
+        await remove_event_ref(store, STREAM)
     await reset(admin, node)
     for _ in range(2):
         with stops("reset"):
@@ -126,15 +128,15 @@ def links(projection):
 
 @each_text
 @pytest.mark.parametrize("how", ["kept", "deleted"])
-async def test_another_projection_id_stops_the_listener_and_both_remedies_work(conn, seen, path, how, has_witness):
+async def test_another_projection_id_stops_the_listener_and_both_remedies_work(conn, seen, path, how, has_event_ref):
     async def clear(db):
         seen.checkpoints.clear()
 
     await conn.append("large", links(12))
     await run_to_end(conn, seen, store := SqliteCheckpoints(path, run_sync=run_inline))
-    if not has_witness:
+    if not has_event_ref:
         async with store.hold("large"):
-            await remove_witness(store, "large")
+            await remove_event_ref(store, "large")
     if how == "deleted":
         await conn.delete_stream("large", expected=2)
     await conn.append("large", links(15))
@@ -148,13 +150,13 @@ async def test_another_projection_id_stops_the_listener_and_both_remedies_work(c
 
 
 @pytest.mark.parametrize(
-    ("has_witness", "truncate_before", "is_suspect"), [(True, 3, False), (False, 2, False), (False, 3, True)]
+    ("has_event_ref", "truncate_before", "is_suspect"), [(True, 3, False), (False, 2, False), (False, 3, True)]
 )
-async def test_if_the_link_at_the_checkpoint_is_gone(conn, seen, has_witness, truncate_before, is_suspect):
+async def test_if_the_link_at_the_checkpoint_is_gone(conn, seen, has_event_ref, truncate_before, is_suspect):
     await conn.append("large", links(12))
     await run_to_end(conn, seen, store := MemoryCheckpoints())
-    if not has_witness:
-        await remove_witness(store, "large")
+    if not has_event_ref:
+        await remove_event_ref(store, "large")
     await conn.append("large", links(12))
     await conn.set_metadata("large", StreamMetadata(max_count=3, truncate_before=truncate_before))
     with stops("seems to have been deleted and created again") if is_suspect else nullcontext():

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from tests.checkpoints.models import until
-from tests.listeners.diagnostics.test_projection_resets import links, remove_witness, run_to_end
+from tests.listeners.diagnostics.test_projection_resets import links, remove_event_ref, run_to_end
 from tests.support.helpers import new_events
 from tests.support.listening import listen, logged, running
 from trio_extreme import (
@@ -225,7 +225,7 @@ async def test_a_projection_that_cannot_be_compared_is_reported(conn, node, seen
     async with as_shop(node) as shop:
         await conn.append("large", links(12))
         await run_to_end(shop, seen, store)
-        await remove_witness(store, "large")
+        await remove_event_ref(store, "large")
         await conn.append("large", links(12))
         await conn.set_metadata("large", StreamMetadata(max_count=3, acl=Acl(read_metadata=reader)))
         await run_to_end(shop, seen, store)

@@ -22,7 +22,7 @@ from trio_extreme import (
 from trio_extreme.embedded import open_node
 from trio_extreme.listeners.layouts import hash_of
 from trio_extreme.listeners.partitions.recent_events import RecentEvents
-from trio_extreme.reading.witnesses import Witness
+from trio_extreme.reading.event_refs import EventRef
 
 END_SESSIONS = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'trio_extreme'"
 KEYS = {hash_of(key) % 4: key for key in (b"%d" % number for number in range(50))}
@@ -194,12 +194,12 @@ def test_recent_events_answer_only_for_what_one_server_has_sent(monkeypatch):
     monkeypatch.setattr("trio_extreme.listeners.partitions.recent_events._REMEMBERED", 5)
     recent = RecentEvents()
     for last, partitions in (12, [0, 0, 1]), (14, [1, 0, 2]), (4, [3, 3]):
-        recent.add(bytes(partitions), Witness(last, b""), server=1)
+        recent.add(bytes(partitions), EventRef(last, b""), server=1)
     assert recent.last.checkpoint == 14
     assert [recent.skip_foreign(number, 9, server=1) for number in range(4)] == [9, 11, 13, 14]
     assert [recent.skip_foreign(3, checkpoint, server=1) for checkpoint in (8, 20)] == [8, 20]
     assert recent.skip_foreign(3, 9, server=2) == 9
-    recent.add(bytes([0]), Witness(15, b""), server=1)
+    recent.add(bytes([0]), EventRef(15, b""), server=1)
     assert [recent.skip_foreign(3, checkpoint, server=1) for checkpoint in (9, 10)] == [9, 15]
-    recent.add(bytes([0]), Witness(17, b""), server=1)
+    recent.add(bytes([0]), EventRef(17, b""), server=1)
     assert [recent.skip_foreign(3, checkpoint, server=1) for checkpoint in (15, 16)] == [15, 17]

@@ -8,7 +8,7 @@ from tests.support.helpers import new_events
 from trio_extreme import NewEvent, open_connection
 from trio_extreme.embedded import open_node
 
-MISFIT = "handles no events, because its checkpoint belongs to another log"
+MISMATCH = "handles no events, because its checkpoint belongs to another log"
 
 
 class Servers:

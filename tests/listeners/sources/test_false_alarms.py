@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager, nullcontext
 import pytest
 import trio
 
-from tests.listeners.sources.restoring import MISFIT, problem_of
+from tests.listeners.sources.restoring import MISMATCH, problem_of
 from tests.support.apis import each_api
 from tests.support.helpers import new_events
 from tests.support.indexes import connect, follow, open_with_tcp
@@ -141,7 +141,7 @@ async def test_the_alarm_ends_when_the_server_of_a_tcp_checkpoint_returns(autoju
             run_listeners(listen(grpc, seen, checkpoints=store, on_ahead="wait", **LOG)) as service,
         ):
             await trio.sleep(3)
-            assert problem_of(service) == MISFIT
+            assert problem_of(service) == MISMATCH
             target = original
             empty.faults.kill_connections()
             await trio.sleep(5)

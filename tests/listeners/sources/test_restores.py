@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from tests.checkpoints.models import SETUP, PostgresModel, SqliteModel
-from tests.listeners.sources.restoring import MISFIT, alarms, open_servers, problem_of
+from tests.listeners.sources.restoring import MISMATCH, alarms, open_servers, problem_of
 from tests.sessions.steps import always_both_protocols
 from tests.support.apis import each_api
 from tests.support.database_clock import jumping_between_statements
@@ -210,7 +210,7 @@ async def test_a_waiting_listener_skips_nothing_and_continues_after_a_rebuild(se
         await servers.restore()
         written = await servers.grow(5)
         await trio.sleep(10)
-        assert (problem_of(service), service.is_ready, model.rows()) == (MISFIT, False, [0, 1, 2, 3])
+        assert (problem_of(service), service.is_ready, model.rows()) == (MISMATCH, False, [0, 1, 2, 3])
         assert (listener.status.state, listener.status.lag_seconds) == (ListenerState.OFFLINE, None)
         assert isinstance(listener.status.last_error, CheckpointError)
         assert not await listener.has_reached(Position(0, 0) if source else 0, within=5)
@@ -243,7 +243,7 @@ async def test_a_log_that_has_only_grown_does_not_fit_but_a_moved_checkpoint_doe
         await servers.writer.update_metadata("people", truncate_before=4)
         await servers.restore()
         await trio.sleep(10)
-        assert (problem_of(service), model.rows()) == (MISFIT, [0, 1, 2, 3])
+        assert (problem_of(service), model.rows()) == (MISMATCH, [0, 1, 2, 3])
         await store_text(model, "4@people")
         await listener.reached(written)
         assert (problem_of(service), model.rows()) == (None, [0, 1, 2, 3, 5])
@@ -258,7 +258,7 @@ async def test_a_waiting_listener_continues_if_its_server_returns(servers, repli
     listener = replica(on_ahead="wait", **source)
     async with serving(listener) as service:
         await servers.restore()
-        assert problem_of(service) == MISFIT
+        assert problem_of(service) == MISMATCH
         await servers.switch(servers.original)
         await listener.reached(await servers.conn.append("people", new_events(1)))
         assert (problem_of(service), model.rows()) == (None, [0, 1, 2, 3, 4])
@@ -272,7 +272,7 @@ async def test_a_proxy_can_return_to_the_original_server_without_a_reconnect(ser
         open_connection(servers.restored.settings, connect=proxy.connect) as conn,
         run_listeners(listen(conn, seen, checkpoints=store, on_ahead="wait")) as service,
     ):
-        assert problem_of(service) == MISFIT
+        assert problem_of(service) == MISMATCH
         proxy.switch(servers.original)
         await servers.conn.append("people", new_events(1))
         assert (await seen.wait_for(1), problem_of(service)) == ([4], None)
@@ -623,7 +623,7 @@ async def test_a_scavenged_position_is_read_only_at_the_start_and_causes_no_alar
 
 
 @with_indexes
-@pytest.mark.parametrize(("offset", "problem"), [(0, None), (7, MISFIT)])
+@pytest.mark.parametrize(("offset", "problem"), [(0, None), (7, MISMATCH)])
 @pytest.mark.service_user
 async def test_the_check_outlasts_an_outage_and_allows_a_pause(conn, node, store, offset, problem):
     async def fail(read):
@@ -680,7 +680,7 @@ async def test_a_follower_is_checked_once_it_has_reached_the_checkpoint(autojump
                 await trio.sleep(3)
             await balancer.lag(0)
             await trio.sleep(600)
-            assert (problem_of(service), len(seen.checkpoints)) == ((None, 3) if is_rebuilt else (MISFIT, 0))
+            assert (problem_of(service), len(seen.checkpoints)) == ((None, 3) if is_rebuilt else (MISMATCH, 0))
 
 
 # --- the command line
@@ -692,7 +692,7 @@ async def test_doctor_fails_while_the_replicas_wait(conn, model, seen, event_sto
         url = f"esdb://admin:changeit@127.0.0.1:{event_store_server.settings.port}?tls=false"
         command = [sys.executable, "-m", "trio_extreme", "doctor", "--strict", url, "--sqlite", model.path]
         result = subprocess.run(command, capture_output=True, check=False)
-        return result.returncode, MISFIT.encode() in result.stdout + result.stderr
+        return result.returncode, MISMATCH.encode() in result.stdout + result.stderr
 
     await store_text(model, "1@people")
     first, second = (listen(conn, seen, checkpoints=model.store(), standby=True, on_ahead="wait") for _ in range(2))

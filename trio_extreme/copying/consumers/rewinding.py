@@ -13,23 +13,23 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 from trio_extreme.checkpoints.base import Checkpoints
+from trio_extreme.checkpoints.event_refs import furthest_event_ref, split_event_ref
 from trio_extreme.checkpoints.row_names import owner_of, row_name
 from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable
 from trio_extreme.checkpoints.sql.store import SqlCheckpoints, open_session
 from trio_extreme.checkpoints.texts import coverage_of, explain_member, to_text
-from trio_extreme.checkpoints.witnesses import furthest_witness, split_witness
 from trio_extreme.client.connection import Connection
 from trio_extreme.copying.consumers.checkpoints import parse_text
+from trio_extreme.copying.consumers.event_refs import has_event_ref, refuse_other_log
 from trio_extreme.copying.consumers.positions import BEFORE_STREAM
-from trio_extreme.copying.consumers.witnesses import has_witness, refuse_other_log
 from trio_extreme.copying.reading.servers import Server
 from trio_extreme.errors import CheckpointError, StreamNotFound
 from trio_extreme.listeners.layouts import parse_rows, split_layout
 from trio_extreme.listeners.service.stopped import ListenerRunning, load_rows, open_stopped
 from trio_extreme.model.events import Event
 from trio_extreme.model.values import ALL
+from trio_extreme.reading.event_refs import origin_of
 from trio_extreme.reading.readers import StreamReader
-from trio_extreme.reading.witnesses import origin_of
 
 
 class Boundary(NamedTuple):
@@ -66,26 +66,26 @@ async def plan_rewind(conn: Connection, old: Mapping[int, str], time: datetime, 
     stored = parse_rows(old, stream, where)
     assert stored is not None
     boundary = await _find_boundary(conn, stream, time, where)
-    if (witness := furthest_witness(stored.texts, stream)) is not None:
+    if (event_ref := furthest_event_ref(stored.texts, stream)) is not None:
         server = Server(conn)
-        if witness.checkpoint <= boundary.checkpoint:
+        if event_ref.checkpoint <= boundary.checkpoint:
             try:
-                await refuse_other_log(server, stream, witness, where)
+                await refuse_other_log(server, stream, event_ref, where)
             except CheckpointError:
                 raise CheckpointError(
-                    f"{where}: the server has another event at {witness.checkpoint}, and wrote it before that time; "
+                    f"{where}: the server has another event at {event_ref.checkpoint}, and wrote it before that time; "
                     "pass a time before the start of the restored server"
                 ) from None
-        elif await has_witness(server, stream, witness):
+        elif await has_event_ref(server, stream, event_ref):
             return Rewind(boundary, old, old)
     new = dict(old)
     last = boundary.checkpoint
     for number, (text, checkpoint) in enumerate(zip(stored.texts, stored.checkpoints, strict=True)):
-        # The witness of a partition that is behind can be a lost event of another partition.
-        witness = split_witness(text, stream)[1]
-        has_lost_witness = witness is not None and witness.checkpoint > last
-        if checkpoint > last or has_lost_witness:
-            rewound = to_text(min(checkpoint, last), stream, None if has_lost_witness else witness)
+        # The event reference of a partition that is behind can be a lost event of another partition.
+        event_ref = split_event_ref(text, stream)[1]
+        has_lost_event_ref = event_ref is not None and event_ref.checkpoint > last
+        if checkpoint > last or has_lost_event_ref:
+            rewound = to_text(min(checkpoint, last), stream, None if has_lost_event_ref else event_ref)
             new[number] = stored.layout.prefix + rewound + coverage_of(text, stream, where).rewound(last).text
     return Rewind(boundary, old, new)
 

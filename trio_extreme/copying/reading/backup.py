@@ -16,7 +16,7 @@ import trio
 from trio_extreme.copying.reading.group_lists import complete_list
 from trio_extreme.copying.reading.servers import LOG_PAGE, PAGE_BYTES, Source
 from trio_extreme.copying.selection import Selection, is_soft_delete, is_tombstone, parse_metadata
-from trio_extreme.copying.state.record import Mark
+from trio_extreme.copying.state.record import SourceEvent
 from trio_extreme.copying.writing.placeholders import PLACEHOLDER_TYPE, placeholder
 from trio_extreme.errors import InvalidArgument, StreamDeleted
 from trio_extreme.messages import EventRecord, ResolvedEvent
@@ -218,11 +218,11 @@ class Backup(Source):
         query = "SELECT max(number) + 1 FROM events WHERE stream = ? AND created < ?"
         return self._value(query, stream, oldest) or 0
 
-    async def has_log(self, first: Mark | None, _last: Mark | None, /) -> bool:
+    async def has_log(self, first: SourceEvent | None, _last: SourceEvent | None, /) -> bool:
         oldest = await self.event_at(None)
-        return first is None or (oldest is not None and Mark.of(oldest) == first)
+        return first is None or (oldest is not None and SourceEvent.of(oldest) == first)
 
-    async def resume_after(self, last: Mark | None) -> Position | None:
+    async def resume_after(self, last: SourceEvent | None) -> Position | None:
         # Another export of the same server may have other events before that position, so it is all or nothing.
         end = await self.last_in_log()
         if end is None or last is None:

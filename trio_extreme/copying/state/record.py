@@ -28,7 +28,7 @@ _KEPT_IN_FORMAT_1 = 100
 _DAMAGED = (ValueError, LookupError, TypeError, AttributeError, InvalidArgument)
 
 
-class Mark(NamedTuple):
+class SourceEvent(NamedTuple):
     """An event of a source's log. Servers have no lasting id, so a source is recognised by such events."""
 
     position: Position
@@ -48,8 +48,8 @@ class Entry:
 
     id: str = field(default_factory=lambda: uuid4().hex)
     #: The first event of the source's log, and the last one that was copied.
-    first: Mark | None = None
-    last: Mark | None = None
+    first: SourceEvent | None = None
+    last: SourceEvent | None = None
     #: "back" if the source had been filled from this target.
     direction: Literal["forward", "back"] = "forward"
     #: The options. `selection` describes filter, function and origin.
@@ -67,15 +67,20 @@ class Entry:
 
     def to_json(self) -> dict[str, Any]:
         members = asdict(self)
-        for name, mark in (("first", self.first), ("last", self.last)):
-            members[name] = mark and mark._asdict() | {"position": str(mark.position)}
+        for name, event in (("first", self.first), ("last", self.last)):
+            members[name] = event and event._asdict() | {"position": str(event.position)}
         return members | {"target_position": self.target_position and str(self.target_position)}
 
     @classmethod
     def from_json(cls, members: dict[str, Any]) -> Self:
         for name in ("first", "last"):
-            if mark := members[name]:
-                members[name] = Mark(Position.parse(mark["position"]), mark["id"], mark["stream"], mark["number"])
+            if event := members[name]:
+                members[name] = SourceEvent(
+                    Position.parse(event["position"]),
+                    event["id"],
+                    event["stream"],
+                    event["number"],
+                )
         if members["target_position"]:
             members["target_position"] = Position.parse(members["target_position"])
         return cls(**members)
@@ -171,7 +176,7 @@ def _parse_format_1(newest_first: list[Event]) -> list[Entry]:
             entries[selection] = Entry(
                 # The same for all who read it, because the way back reads it without storing it.
                 id=event.id.hex,
-                last=Mark(Position.parse(checkpoint["position"]), checkpoint["id"]),
+                last=SourceEvent(Position.parse(checkpoint["position"]), checkpoint["id"]),
                 selection=selection,
                 emitted=True,
                 ordered=False,

@@ -18,7 +18,7 @@ from trio_extreme.copying.reading.backup import Backup
 from trio_extreme.copying.reading.servers import Source
 from trio_extreme.copying.selection import Selection, parse_metadata
 from trio_extreme.copying.state.pair import Pair, find_pair, is_same_server
-from trio_extreme.copying.state.record import PROGRESS, Entry, Mark
+from trio_extreme.copying.state.record import PROGRESS, Entry, SourceEvent
 from trio_extreme.copying.state.stream_lists import EXPIRING, RENUMBERED, add_to_list
 from trio_extreme.copying.writing.conflicts import MERGE, Conflicts
 from trio_extreme.copying.writing.other_writes import OtherWrites
@@ -108,7 +108,7 @@ class Admission:
         is_new = entry is None
         entry = entry or self._begin(pair)
         if entry.first is None and (first := await pair.source.event_at(None)):
-            entry.first = Mark.of(first)
+            entry.first = SourceEvent.of(first)
         entry.selection = str(self.selection)
         entry.renumber = self.renumber
         entry.ordered &= self.keep_order

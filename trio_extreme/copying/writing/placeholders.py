@@ -8,7 +8,7 @@ from trio_extreme.client.connection import Connection
 from trio_extreme.copying.calls import retry
 from trio_extreme.copying.reading.servers import Source
 from trio_extreme.model.events import TOMBSTONE_TYPE, NewEvent
-from trio_extreme.reading.witnesses import PLACEHOLDER_TYPE
+from trio_extreme.reading.event_refs import PLACEHOLDER_TYPE
 
 __all__ = ["PLACEHOLDER_TYPE"]
 

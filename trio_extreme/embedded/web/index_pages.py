@@ -41,9 +41,9 @@ class IndexPages:
         web.add("GET", here, self._show, roles=ANY_USER)
         web.add("DELETE", here, self._delete, roles=_MANAGERS)
 
-    def _create(self, visit: PageRequest) -> Response:
-        name = visit.parts["name"]
-        members = _parse(visit.request.body)
+    def _create(self, page_request: PageRequest) -> Response:
+        name = page_request.parts["name"]
+        members = _parse(page_request.request.body)
         if members is None or not _NAME.fullmatch(name):
             text = "An index needs a JSON object, and a name of lowercase letters, digits, underscores and hyphens"
             return _refuse(Status.INVALID_ARGUMENT, text)
@@ -57,13 +57,13 @@ class IndexPages:
             return _refuse(Status.ALREADY_EXISTS, f"Index '{name}' already exists")
         return as_json({})
 
-    def _show(self, visit: PageRequest) -> Response:
-        name = visit.parts["name"]
+    def _show(self, page_request: PageRequest) -> Response:
+        name = page_request.parts["name"]
         stored = self._find(name)
         return _missing(name) if stored is None else as_json({"index": stored | {"state": "INDEX_STATE_STOPPED"}})
 
-    def _delete(self, visit: PageRequest) -> Response:
-        name = visit.parts["name"]
+    def _delete(self, page_request: PageRequest) -> Response:
+        name = page_request.parts["name"]
         if self._store.last_number(_INDEX + name) < 0:
             return _missing(name)
         if self._find(name) is not None:

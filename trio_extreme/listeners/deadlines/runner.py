@@ -14,9 +14,9 @@ from typing import Any
 import trio
 
 from trio_extreme.checkpoints.base import CheckpointMoved, DatabaseUnavailable
+from trio_extreme.checkpoints.event_refs import Known
 from trio_extreme.checkpoints.sql.deadlines import DEADLINES, DeadlineTable, Head, State
 from trio_extreme.checkpoints.sql.session import session_in
-from trio_extreme.checkpoints.witnesses import Known
 from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.deadlines.report import Report
 from trio_extreme.listeners.deadlines.rule import Rule
@@ -36,7 +36,7 @@ from trio_extreme.listeners.transactions import TransactionalProgress
 from trio_extreme.listeners.waiting.stalls import Waits
 from trio_extreme.model.notices import CaughtUp, Notice, Reconnected
 from trio_extreme.net.nursery import open_first_error_nursery
-from trio_extreme.reading.same_log import Misfit
+from trio_extreme.reading.same_log import CheckpointMismatch
 
 logger = logging.getLogger("trio_extreme.listeners")
 
@@ -143,7 +143,7 @@ class DeadlineRunner(PlainRunner):
 
     # --- the index
 
-    async def _raise_or_wait(self, error: Misfit) -> None:  # noqa: ARG002 - its remedies do not apply
+    async def _raise_or_wait(self, error: CheckpointMismatch) -> None:  # noqa: ARG002 - its remedies do not apply
         self._refuted = self.known_checkpoints()
         self.fitting_server = None
         self._forget_checkpoints()
@@ -158,7 +158,7 @@ class DeadlineRunner(PlainRunner):
             except CheckpointMoved, DatabaseUnavailable:
                 raise
             except CheckpointError as error:
-                may_be_dropped = self._has_table and not isinstance(error, Misfit)
+                may_be_dropped = self._has_table and not isinstance(error, CheckpointMismatch)
                 if not may_be_dropped or await self._get_table().exists():  # noqa: ASYNC120 - the next run finds it too
                     raise
                 # The next connection waits if a restore is running, and otherwise creates the table.
@@ -191,7 +191,7 @@ class DeadlineRunner(PlainRunner):
             await self._begin_index(logging.WARNING, "the server has another log, as after a restore")
         elif stored_filter != self.source.filter:
             await self._begin_index(logging.WARNING, "its prefix has changed")
-        elif head.last != ("" if (last := progress.witness) is None else mark_of(last.checkpoint, last.id_bytes)):
+        elif head.last != ("" if (last := progress.event_ref) is None else mark_of(last.checkpoint, last.id_bytes)):
             await self._begin_index(logging.WARNING, "its checkpoint has moved without the index")
         self._refuted = None
         await progress.check_gaps()

@@ -10,7 +10,7 @@ from math import inf
 
 from trio_extreme.checkpoints.memory import MemoryCheckpoints
 from trio_extreme.listeners.progress import Progress
-from trio_extreme.reading.witnesses import Witness
+from trio_extreme.reading.event_refs import EventRef
 
 
 def is_plain_memory(store: object) -> bool:
@@ -33,10 +33,10 @@ class MemoryProgress(Progress):
                 self.max_unstored = 1
                 if self._last_event is not None:
                     self.stored = self.checkpoint
-                    self._stored_witness = self.witness
+                    self._stored_event_ref = self.event_ref
 
     def _newest_text(self) -> str | None:
         """Return the text for the last handled event of the list, if there is one. Any thread may call this."""
         if (event := self._last_event) is None:
             return None
-        return self._to_text(event.checkpoint, Witness(event.checkpoint, event.id_bytes, self.origin))
+        return self._to_text(event.checkpoint, EventRef(event.checkpoint, event.id_bytes, self.origin))

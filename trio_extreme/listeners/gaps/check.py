@@ -21,8 +21,8 @@ from typing import Any, NamedTuple
 import trio
 
 from trio_extreme.checkpoints.coverage import NOT_PASSED, Coverage, EarlierFilter, digest
+from trio_extreme.checkpoints.event_refs import Known
 from trio_extreme.checkpoints.texts import filter_mark
-from trio_extreme.checkpoints.witnesses import Known
 from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.failures.retry_logging import Outage
 from trio_extreme.listeners.gaps.filters import (
@@ -41,7 +41,7 @@ from trio_extreme.model.advice import REPEATS_SIDE_EFFECTS
 from trio_extreme.model.events import Event
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import ALL, END, START
-from trio_extreme.reading.witnesses import Witness
+from trio_extreme.reading.event_refs import EventRef
 
 logger = logging.getLogger("trio_extreme.listeners")
 
@@ -53,7 +53,7 @@ class Row(NamedTuple):
     """A stored checkpoint: that of a listener, or of one partition."""
 
     checkpoint: Any
-    witness: Witness | None
+    event_ref: EventRef | None
     coverage: Coverage
 
 
@@ -200,8 +200,8 @@ class GapCheck:
                         search.without_function[digest(event.type)] = 0
 
         source = self.source
-        witness = max(filter(None, (rows[number].witness for number in due)), default=None)
-        stored = Known([rows[number].checkpoint for number in due], witness)
+        event_ref = max(filter(None, (rows[number].event_ref for number in due)), default=None)
+        stored = Known([rows[number].checkpoint for number in due], event_ref)
         after = min(search.until for search in due.values())
         start: Any = source.start if after == source.rebuilt else after
         logger.info("%s searches the events up to %s for any that it has left out", who, max(stored.checkpoints))
@@ -221,7 +221,7 @@ class GapCheck:
         return Filter("type", tuple(unlisted)) if is_whole_log else present
 
     async def _wait_for_server(self, stored: Known, who: str) -> None:
-        """Wait for a follower that lags. Raises `Misfit` if the leader has not come so far either."""
+        """Wait for a follower that lags. Raises `CheckpointMismatch` if the leader has not come so far either."""
         source = self.source
         while not await Outage(who, "the server").retry(partial(source.has_reached, max(stored.checkpoints))):
             await source.new_check(who, stored).wait()

@@ -7,9 +7,9 @@ from typing import Any
 import trio
 
 from trio_extreme.checkpoints.base import Checkpoints, DatabaseUnavailable
+from trio_extreme.checkpoints.event_refs import Known, split_event_ref
 from trio_extreme.checkpoints.sql.store import can_keep_dead_letters, own_session
 from trio_extreme.checkpoints.texts import from_text, refuse_other_type
-from trio_extreme.checkpoints.witnesses import Known, split_witness
 from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.dead_letters.entries import list_entries
 from trio_extreme.listeners.layouts import refuse_partitions
@@ -67,7 +67,7 @@ class ReplacedListener:
     async def confirm(self) -> None:
         """Raise `CheckpointError` unless all events of this log up to the checkpoint were handled."""
         store, source = self._store, self._source
-        known = Known((self.checkpoint,), split_witness(self._text, source.stream)[1])
+        known = Known((self.checkpoint,), split_event_ref(self._text, source.stream)[1])
         await source.new_check(self._where, known).wait()
         session = own_session(store, self._name) if can_keep_dead_letters(store) else None
         if session is not None and await list_entries(session):

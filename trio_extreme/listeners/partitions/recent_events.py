@@ -4,7 +4,7 @@ A partition that changes its owner continues from its row, and the stream may ha
 Only a replica that has read those events can tell that they were not this partition's.
 """
 
-from trio_extreme.reading.witnesses import Witness
+from trio_extreme.reading.event_refs import EventRef
 
 _REMEMBERED = 1_000_000
 """The number of events. Each takes one byte."""
@@ -15,12 +15,12 @@ class RecentEvents:
 
     def __init__(self) -> None:
         #: The last of these events.
-        self.last: Witness | None = None
+        self.last: EventRef | None = None
         self._partitions = bytearray()
         self._first = 0
         self._server: int | None = None
 
-    def add(self, partitions: bytes, last: Witness, server: int) -> None:
+    def add(self, partitions: bytes, last: EventRef, server: int) -> None:
         """Note the partitions of consecutive events that end with `last`."""
         first = last.checkpoint + 1 - len(partitions)
         known = self._first + len(self._partitions) - first

@@ -6,7 +6,7 @@ The listener's own `Guard` is not enough: it may be paused or on standby, or onl
 import trio
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
-from trio_extreme.checkpoints.witnesses import Known
+from trio_extreme.checkpoints.event_refs import Known
 from trio_extreme.errors import CheckpointBeyondEnd
 from trio_extreme.listeners.failures.retry_logging import Outage, logger
 from trio_extreme.listeners.progress import is_before
@@ -14,7 +14,7 @@ from trio_extreme.listeners.runners.runner import DATABASE_DELAY, Runner
 from trio_extreme.listeners.sources.restores import FITTING, until_fitting
 from trio_extreme.listeners.waiting.stalls import Waits
 from trio_extreme.model.values import Position
-from trio_extreme.reading.same_log import CheckpointOfOtherLog, Misfit
+from trio_extreme.reading.same_log import CheckpointMismatch, CheckpointOfOtherLog
 
 
 class CheckpointCheck:
@@ -39,8 +39,9 @@ class CheckpointCheck:
             return stored is not None and (not self.is_due or await self._find_fitting(stored, None) == stored)
 
     async def apply(self, end: int | Position | None = None) -> bool:
-        """Return True if the checkpoints fit. Otherwise raise `Misfit`, or return False after a wait until they do.
+        """Return True if the checkpoints fit. Otherwise raise `CheckpointMismatch`, or wait and return False.
 
+        The wait ends when they fit.
         With the server's `end`, they are compared with it even if the server has passed before.
         """
         runner = self._runner
@@ -53,7 +54,7 @@ class CheckpointCheck:
             return await self._find_fitting(stored, end) is not None
 
     async def _find_fitting(self, stored: Known, end: int | Position | None) -> Known | None:
-        """Return these checkpoints or newer ones if they fit. Otherwise raise `Misfit`, or return None after a wait."""
+        """Return these or newer checkpoints if they fit. Else raise `CheckpointMismatch`, or wait and return None."""
         while True:
             try:
                 await self._check(stored, end)
@@ -66,7 +67,7 @@ class CheckpointCheck:
             else:
                 return stored
 
-    async def _raise_or_wait(self, error: Misfit, stored: Known) -> None:
+    async def _raise_or_wait(self, error: CheckpointMismatch, stored: Known) -> None:
         runner = self._runner
         if runner.source.on_ahead == "raise":
             raise error

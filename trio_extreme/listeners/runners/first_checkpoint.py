@@ -16,7 +16,7 @@ from trio_extreme.listeners.failures.retry_logging import Outage
 from trio_extreme.listeners.sources.source import Source
 from trio_extreme.model.values import ALL, END, Position
 from trio_extreme.operations.reading import LAST, RECREATION_TIMEOUT, ProbeStream, ReadStream, SearchStream
-from trio_extreme.reading.witnesses import origin_of
+from trio_extreme.reading.event_refs import origin_of
 
 STORING_END = "the active replica to store the checkpoint for start=END"
 

@@ -7,13 +7,13 @@ checked for another log by then. The guard checks for the reset of a projection,
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from trio_extreme.checkpoints.witnesses import Known
+from trio_extreme.checkpoints.event_refs import Known
 from trio_extreme.listeners.diagnostics.hidden_events import refuse_gap
 from trio_extreme.listeners.diagnostics.projection_resets import ResetWatch
 from trio_extreme.listeners.sources.source import Source
 from trio_extreme.model.notices import Notice
 from trio_extreme.reading.catch_up import CatchUpSubscription
-from trio_extreme.reading.witnesses import Witness
+from trio_extreme.reading.event_refs import EventRef
 
 
 class Guard:
@@ -21,12 +21,12 @@ class Guard:
 
     def __init__(self, source: Source, who: str, stored: Known, after: Any, on_fit: Callable[[int], None]) -> None:
         #: The furthest event that was handled or received.
-        self.witness = stored.witness
+        self.event_ref = stored.event_ref
         self._source = source
         self._who = who
         # The checkpoint of the last received event.
         self._received = after
-        self._resets = ResetWatch(source, who, after, stored.witness)
+        self._resets = ResetWatch(source, who, after, stored.event_ref)
         self._log = source.new_check(who, stored)
         self._log.on_fit = on_fit
 
@@ -35,10 +35,10 @@ class Guard:
         """The origin of the admitted events, or an empty text."""
         return self._resets.origin or ""
 
-    def expect(self, witness: Witness) -> None:
+    def expect(self, event_ref: EventRef) -> None:
         """Require the log to have an event that an earlier subscription has received. Call this before `receive`."""
-        if self.witness is None or self.witness.checkpoint < witness.checkpoint:
-            self.witness = self._log.witness = witness
+        if self.event_ref is None or self.event_ref.checkpoint < event_ref.checkpoint:
+            self.event_ref = self._log.event_ref = event_ref
 
     async def receive(self, events: CatchUpSubscription[Any]) -> Sequence[Any]:
         """Return the next events or notice. Pass them to `admit`."""
@@ -65,5 +65,5 @@ class Guard:
             refuse_gap(self._source, self._who, items, self._received)
         self._received = checkpoint
         # Another partition can be ahead of this subscription.
-        if self.witness is None or self.witness.checkpoint < checkpoint:
-            self.witness = Witness(checkpoint, last.id_bytes, self.origin)
+        if self.event_ref is None or self.event_ref.checkpoint < checkpoint:
+            self.event_ref = EventRef(checkpoint, last.id_bytes, self.origin)

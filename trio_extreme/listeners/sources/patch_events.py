@@ -15,7 +15,7 @@ from typing import Any
 
 import trio
 
-from trio_extreme.checkpoints.witnesses import Known
+from trio_extreme.checkpoints.event_refs import Known
 from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.failures.retry_logging import Outage
 from trio_extreme.listeners.handlers import STOP
@@ -49,7 +49,7 @@ class PatchEvents:
         self._handle = handle
         self._first = START if first == 0 else first
         self._last: Any = max(stored.checkpoints)
-        self._witness = stored.witness
+        self._event_ref = stored.event_ref
         # The checkpoint up to which the patch has come.
         self._done: int | Position | None = None
         self._is_complete = False
@@ -96,7 +96,7 @@ class PatchEvents:
         """Handle the events that the server has. Return False if the stream was missing from the start."""
         after = self._done
         async with self._source.subscribe(after=after, start=self._first if after is None else START) as events:
-            events._use_check(self._source.new_check(self._who, Known((), self._witness)))
+            events._use_check(self._source.new_check(self._who, Known((), self._event_ref)))
             async for item in events.with_notices():
                 if isinstance(item, StreamMissing):
                     return self._done != after

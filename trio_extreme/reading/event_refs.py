@@ -1,4 +1,4 @@
-"""A witness is an event that a consumer has received. Its id and its place tell one log from another."""
+"""A reference to an event that a consumer has received. Its id and its position tell one log from another."""
 
 import re
 from enum import Enum
@@ -22,7 +22,7 @@ class Answer(Enum):
     UNKNOWN = "unknown for now"
 
 
-class Witness(NamedTuple):
+class EventRef(NamedTuple):
     """An event's place and id. `origin` names the projection that wrote it, or is empty."""
 
     checkpoint: Any
@@ -30,7 +30,7 @@ class Witness(NamedTuple):
     origin: str = ""
 
     def __str__(self) -> str:
-        """Return the form that `checkpoints/witnesses.py` describes."""
+        """Return the form that `checkpoints/event_refs.py` describes."""
         # This runs for each stored checkpoint, and `UUID` takes several times as long.
         checkpoint, raw, origin = self
         head, tail = raw[7::-1].hex(), raw[8:].hex()

@@ -7,15 +7,15 @@ import pytest
 from tests.support.helpers import new_events
 from tests.support.listening import listen, run_for
 from trio_extreme import ALL, Position
+from trio_extreme.checkpoints.event_refs import split_event_ref
 from trio_extreme.checkpoints.texts import from_text, split_mark
-from trio_extreme.checkpoints.witnesses import split_witness
-from trio_extreme.reading.witnesses import Witness
+from trio_extreme.reading.event_refs import EventRef
 
 ID = UUID("0b9f6c3e-5d0c-4a5e-9c57-1f3a2b7c8d90")
 
 
 @pytest.mark.parametrize(
-    ("stream", "before", "witness", "mark", "checkpoint", "place", "origin"),
+    ("stream", "before", "event_ref", "mark", "checkpoint", "place", "origin"),
     [
         ("people", "41@people", f";41={ID}", "", 41, 41, ""),
         ("a;b=c@d", "41@a;b=c@d", f";40={ID}", "", 41, 40, ""),
@@ -24,14 +24,14 @@ ID = UUID("0b9f6c3e-5d0c-4a5e-9c57-1f3a2b7c8d90")
         (ALL, "C:12/P:12+@$all", f";C:9/P:8={ID}", "#5d41402a", Position(12, 12, inclusive=True), Position(9, 8), ""),
     ],
 )
-def test_a_text_is_read_and_written(*, stream, before, witness, mark, checkpoint, place, origin):
-    text = before + witness + mark
-    expected = Witness(place, ID.bytes_le, origin)
-    assert (split_witness(text), str(expected)) == ((before + mark, expected), witness)
+def test_a_text_is_read_and_written(*, stream, before, event_ref, mark, checkpoint, place, origin):
+    text = before + event_ref + mark
+    expected = EventRef(place, ID.bytes_le, origin)
+    assert (split_event_ref(text), str(expected)) == ((before + mark, expected), event_ref)
     assert (from_text(text, stream, "it"), split_mark(text)) == (checkpoint, (before, mark))
 
 
-async def test_the_name_of_a_stream_may_end_like_a_witness(conn, store, seen):
+async def test_the_name_of_a_stream_may_end_like_a_event_ref(conn, store, seen):
     stream = f"people;0={ID}"
     await store.store(stream, f"0@{stream}")
     for _ in range(2):

@@ -8,7 +8,7 @@ from trio_extreme.engine.requests import RequestManager
 from trio_extreme.net.cleanup import defers_ctrl_c
 
 
-class Errand[T]:
+class BackgroundStep[T]:
     """Runs one step at a time in a task of the connection, and keeps its outcome until somebody waits for it.
 
     The task is the connection's, because a nursery of the subscription's own could not be used in an async generator.
