@@ -21,7 +21,7 @@ def time_ago(seconds, pattern="%Y-%m-%dT%H:%M"):
     return datetime.fromtimestamp(time.time() - seconds, UTC).strftime(pattern)
 
 
-def block_with(pattern, language="sh", page="after-a-restore"):
+def block_with(pattern, language="sh", page="restore"):
     (block,) = [dedent(block) for block in blocks_of(page, language) if re.search(pattern, block)]
     return block
 

@@ -23,7 +23,7 @@ from trio_extreme.copying.reading.system_streams import is_programs_own
 
 pytestmark = pytest.mark.slow
 
-MANUAL = Path(__file__).parents[2] / "docs/operations/backups.md"
+MANUAL = Path(__file__).parents[2] / "docs/operations/restore.md"
 QUERY = "fromStream('orders').when({even: (state, event) => { emit('to-ship', 'Due', {}); }})"
 
 

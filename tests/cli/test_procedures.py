@@ -206,17 +206,17 @@ def cause_dead_letters(server):
 
 
 def back_up_and_restore(operator):
-    export = operator.command("backups.md", "Back up")
+    export = operator.command("restore.md", "Back up")
     backup = gzip.compress(operator.run(export).out.encode())
-    verify = operator.command("backups.md", "Back up", 1)
+    verify = operator.command("restore.md", "Back up", 1)
     operator.run(verify, stdin=backup[: len(backup) // 2], code=1)
     operator.run(verify, stdin=backup)
     Path("backup.jsonl.gz").write_bytes(backup)
-    restored = operator.run(operator.command("after-a-restore.md", "Restore a backup"), (Connection, "append", 4))
+    restored = operator.run(operator.command("restore.md", "Restore a backup"), (Connection, "append", 4))
     if "placeholders" in restored.err:
         operator.run(operator.command("migration.md", "2. Scavenge the target"))
     operator.follow(restored)
-    return operator.command("after-a-restore.md", "Restore a backup", 1)
+    return operator.command("restore.md", "Restore a backup", 1)
 
 
 def cut_over(operator):

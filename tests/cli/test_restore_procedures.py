@@ -1,4 +1,4 @@
-"""Follows each procedure of docs/operations/after-a-restore.md with the page's own commands, and checks the data."""
+"""Follows each procedure of docs/operations/restore.md with the page's own commands, and checks the data."""
 
 import gzip
 import re
@@ -40,7 +40,7 @@ def start_over(shop):
 
 def assert_stopped(shop, *names, **options):
     for name in names:
-        with pytest.raises(CheckpointError, match=r"follow docs/operations/after-a-restore\.md$") as caught:
+        with pytest.raises(CheckpointError, match=r"follow docs/operations/restore\.md$") as caught:
             shop.work(name, **options)
         assert len(str(caught.value).split()) < 40
 
@@ -138,7 +138,7 @@ def test_a_version_that_is_ahead_is_dropped_and_built_again(shop):
     shop.order(99)
     build()
     restore(shop)
-    (option,) = re.findall(r"such as `(--versions \w+)`", read_page("after-a-restore"))
+    (option,) = re.findall(r"such as `(--versions \w+)`", read_page("restore"))
     assert table_of(run_on_terminal("", *shop.words_of(TRANSLATE)))[1][:2] == ["totals", "is only in versions"]
     assert table_of(run_on_terminal("", *shop.words_of(TRANSLATE), *option.split())) == [
         ["mailer", "translated", "start it"],

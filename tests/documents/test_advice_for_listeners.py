@@ -216,7 +216,7 @@ async def test_an_unreadable_checkpoint(service, text):
 async def test_a_checkpoint_past_the_end(service):
     await leave_dead_letters(service)
     async with after_a_reset(service):
-        await refused(service.listener(), r"follow docs/operations/after-a-restore\.md")
+        await refused(service.listener(), r"follow docs/operations/restore\.md")
         await empty_and_remove(service)
         await service.check()
 

@@ -1,4 +1,4 @@
-"""Follows migration.md and after-a-restore.md where two procedures meet."""
+"""Follows migration.md and restore.md where two procedures meet."""
 
 import re
 import shlex
@@ -283,7 +283,7 @@ def in_postgres(shop, dsn, table="sales", **options):
 
 @pytest.mark.postgres
 async def test_a_view_stops_the_restore_of_a_version_instead_of_doubling_its_rows(new, dsn, run_tool):
-    (command,) = re.findall(r"`(pg_restore [^`]*--schema) \w+`", read_page("after-a-restore"))
+    (command,) = re.findall(r"`(pg_restore [^`]*--schema) \w+`", read_page("restores"))
     restore_version = partial(run_tool, *shlex.split(command), "reports_v1")
     listener = partial(in_postgres, new, dsn, version=ReadModelVersion("reports", "1"))
     await new.order(1)
@@ -305,7 +305,7 @@ async def test_a_view_stops_the_restore_of_a_version_instead_of_doubling_its_row
 
 @pytest.mark.postgres
 async def test_a_running_listener_continues_after_the_restore_of_its_version(new, dsn, run_tool):
-    (command,) = re.findall(r"`(pg_restore [^`]*--schema) \w+`", read_page("after-a-restore"))
+    (command,) = re.findall(r"`(pg_restore [^`]*--schema) \w+`", read_page("restores"))
     listener = in_postgres(new, dsn, version=ReadModelVersion("reports", "1"))
     with trio.fail_after(TIMEOUT):
         async with run_listeners(listener):

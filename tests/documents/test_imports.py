@@ -18,7 +18,7 @@ WITH_EXAMPLES = [page for page in PAGES if "api" not in (page.stem, page.parent.
 BLOCK = re.compile(r"^ *```(python|py)\n(.*?)^ *```$", re.DOTALL | re.MULTILINE)
 GIVEN = {"conn", "node", *vars(builtins)}
 """docs/index.md introduces the first two."""
-EXTENDED = dict.fromkeys(["versioned-deploys", "sqlalchemy"], "examples/shop/reports.py")
+EXTENDED = dict.fromkeys(["version-recipes", "read-model-versions", "sqlalchemy"], "examples/shop/reports.py")
 """By page, the file that its blocks change."""
 
 

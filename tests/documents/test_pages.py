@@ -40,7 +40,7 @@ def test_every_error_is_explained():
 async def test_every_fault_is_explained(event_store):
     faults = event_store.faults
     methods = {name for name in dir(type(faults)) if callable(getattr(faults, name)) and not name.startswith("_")}
-    assert methods - {"watch"} <= set(re.findall(r"\b(\w+)\(", read_page("testing")))
+    assert methods - {"watch"} <= set(re.findall(r"\b(\w+)\(", read_page("faults")))
 
 
 def test_every_argument_of_a_node_is_explained():

@@ -173,7 +173,7 @@ def test_two_replicas_go_through_restarts_a_deploy_and_a_restore(reader, postgre
     node.terminate()
     reader.start_node("restored.db")
     code, log = reader.run("replica")
-    assert (code, "after-a-restore.md" in log) == (1, True), log
+    assert (code, "restore.md" in log) == (1, True), log
 
     assert reader.follow_restore("import --restore") == 0
     assert reader.follow_restore("translate.* totals") == 1

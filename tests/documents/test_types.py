@@ -23,7 +23,7 @@ def programs():
     found = {"partitions.py": in_template(block_with("partitions=16", page="partitions"))}
     found["feed_on_trio.py"] = block_with("trio.run(", page="live-updates")
     found["feed_on_asyncio.py"] = block_with("aio.lifespan", page="live-updates")
-    found["orders.py"] = block_with("trio.run(", page="web-services")
+    found["orders.py"] = block_with("trio.run(", page="web-services-on-trio")
     found["replica.py"] = block_with("standby=True", page="tutorial")
     for page in MANUAL:
         for number, (kind, source, name) in enumerate(examples_of(page)):

@@ -1,4 +1,4 @@
-"""Sends real signals to the workers that the page on replicas shows."""
+"""Sends real signals to the workers that the page on workers shows."""
 
 import os
 import re
@@ -58,7 +58,7 @@ each_api = pytest.mark.parametrize("api", INTERRUPTED_HANDLERS)
 
 @contextmanager
 def start(api, folder, url, *arguments):
-    blocks = re.findall(r"```py(?:thon)?\n(.*?)```", read_page("replicas"), re.DOTALL)
+    blocks = re.findall(r"```py(?:thon)?\n(.*?)```", read_page("workers"), re.DOTALL)
     (source,) = [block for block in blocks if api in block]
     (folder / "worker.py").write_text(source, "utf-8")
     environment = os.environ | {"TRIO_EXTREME_URL": url, "PYTHONPATH": str(ROOT)}

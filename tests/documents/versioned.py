@@ -18,7 +18,7 @@ from trio_extreme import InvalidArgument, ReadModelVersion
 NUMBER = "20270104_0930"
 
 
-def block_with(text, language="py", page="versioned-deploys"):
+def block_with(text, language="py", page="version-recipes"):
     (block,) = [block for block in blocks_of(page, language) if text in block]
     return dedent(block)
 

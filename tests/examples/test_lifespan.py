@@ -1,4 +1,4 @@
-"""`aio.lifespan` under each server of docs/guides/web-services.md, with the real program."""
+"""`aio.lifespan` under each server of docs/reference/lifespan.md, with the real program."""
 
 import os
 import re

@@ -96,7 +96,7 @@ def test_another_log(play):
     async def _(service):
         async with service.on_new_server():
             await service.append(new_events(5))
-            with pytest.raises(CheckpointError, match=r"another event.*after-a-restore"):
+            with pytest.raises(CheckpointError, match=r"another event.*restore\.md"):
                 await service.run()
             await service.rebuild()
             assert await service.serve() == [0, 1, 2, 3, 4]

@@ -23,7 +23,7 @@ async def test_a_checkpoint_past_the_end_raises_and_the_remedies_work(version, u
     async with open_server(version) as (node, admin), Route(node).open(user) as conn:
         await admin.append("people", new_events(restored))
         async with conn.subscribe("people", after=9) as events:
-            with pytest.raises(CheckpointBeyondEnd, match=r"after-a-restore\.md$") as caught:
+            with pytest.raises(CheckpointBeyondEnd, match=r"restore\.md$") as caught:
                 await received(events)
         assert (caught.value.ours, caught.value.servers_last) == (9, restored - 1 if restored else None)
         async with conn.subscribe("people") as rebuilt, conn.subscribe("people", start=END) as only_new:
@@ -119,7 +119,7 @@ async def test_such_a_user_learns_of_a_lost_stream_at_its_first_event(version, c
         async with conn.subscribe("people", after=9) as events:
             assert await received(events) == []
             await admin.append("people", new_events(count))
-            with pytest.raises(CheckpointBeyondEnd, match="after-a-restore"):
+            with pytest.raises(CheckpointBeyondEnd, match=r"restore\.md"):
                 await received(events)
 
 

@@ -318,7 +318,7 @@ async def test_a_replaced_checkpoint_of_another_log_is_not_adopted(conn):
     store = MemoryCheckpoints()
     await order(conn, 1)
     await store.store("email", "7@order-1")
-    with pytest.raises(CheckpointError, match="after-a-restore"):
+    with pytest.raises(CheckpointError, match=r"restore\.md"):
         await settle(Outbox(conn, "email", Mail(), stream="order-1", replaces=store))
     assert await conn.last_number("outbox-email") is None
 

@@ -268,7 +268,7 @@ async def test_for_a_user_who_may_only_read_the_next_event_decides(
     autojump_clock, permissions, read_only, count, *, store, seen
 ):
     async with after_deletion(store, count, *permissions, read_only=read_only) as (admin, conn):
-        with nullcontext() if count else pytest.raises(CheckpointBeyondEnd, match="after-a-restore"):
+        with nullcontext() if count else pytest.raises(CheckpointBeyondEnd, match=r"restore\.md"):
             async with run_listeners(listener := listen(conn, seen, checkpoints=store)) as service:
                 await listener.catch_up()
                 await trio.sleep(3)

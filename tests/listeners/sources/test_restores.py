@@ -138,7 +138,7 @@ async def test_a_listener_stops_until_the_rebuild(servers, replica, model, sourc
         await replica(**source).run()
 
     count = await write_new_log(servers, new_log)
-    with pytest.raises(CheckpointError, match=r"after-a-restore\.md$"):
+    with pytest.raises(CheckpointError, match=r"restore\.md$"):
         await run_across_the_restore()
     assert model.rows() == [0, 1, 2, 3]
     await replica(**source).rebuild(model.clear)

@@ -10,7 +10,7 @@ from trio_extreme.copying.consumers.checkpoints import HasDeadLetters
 from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.progress import NoCheckpoint
 
-_RESTORE = '"Restore a backup" in docs/operations/after-a-restore.md'
+_RESTORE = '"Restore a backup" in docs/operations/restore.md'
 _MIGRATION = '"7. Translate the checkpoints" in docs/operations/migration.md'
 _IF_AHEAD = "start it over; if it has side effects, use --partial"
 
