@@ -119,7 +119,7 @@ def test_reached_leaves_the_connection_to_a_slow_hook(driver, start, shop, is_in
 
 @each_driver(ALCHEMY)
 def test_reached_beside_short_hooks_loses_no_write_and_needs_no_login(driver, start, shop, dsn, monkeypatch):
-    monkeypatch.setattr("trio_extreme.checkpoints.sql.driver_session._HOOK_TIME", PATIENCE)
+    monkeypatch.setattr("trio_extreme.checkpoints.drivers.session._HOOK_TIME", PATIENCE)
     engine = driver.engine(dsn, poolclass=sqlalchemy.NullPool)
     logins = []
     sqlalchemy.event.listen(getattr(engine, "sync_engine", engine), "do_connect", lambda *_: logins.append(1))

@@ -5,7 +5,7 @@ import pytest
 from tests.checkpoints.shop import settings
 from tests.checkpoints.test_shared_status_session import each_store, in_its_api, one_store, service
 from tests.support.postgres_relay import relaying
-from trio_extreme.checkpoints.sql.postgres import status_session
+from trio_extreme.checkpoints import status_session
 from trio_extreme.listeners.service import publishing
 
 __all__ = ["service", "settings"]

@@ -13,8 +13,7 @@ from functools import partial
 
 import trio
 
-from trio_extreme.aggregates.outages import settings_of
-from trio_extreme.client.connection import Connection
+from trio_extreme.client.connection import Connection, engine_of
 from trio_extreme.errors import OutcomeUnknown, TrioExtremeError, WrongExpectedVersion
 from trio_extreme.model.appends import NewAppend
 from trio_extreme.model.events import NewEvent
@@ -44,9 +43,9 @@ class Conflict:
 
 async def require_checks(conn: Connection) -> None:
     """Raise `Unsupported` unless the server has atomic appends with checks."""
-    if not settings_of(conn).grpc:
+    if not engine_of(conn).settings.grpc:
         raise CHECKS.missing_over_tcp()
-    traits = await conn._engine.requests.call(CheckFilterSupport())  # noqa: SLF001 - as in `settings_of`
+    traits = await engine_of(conn).requests.call(CheckFilterSupport())
     if not traits.has_checks:
         raise CHECKS.missing()
 
@@ -78,7 +77,7 @@ async def append_at(
 
 
 async def _send[T](conn: Connection, numbers: Mapping[str, int], append: Callable[[], Awaitable[T]]) -> T | Conflict:
-    deadline = trio.current_time() + settings_of(conn).operation_timeout
+    deadline = trio.current_time() + engine_of(conn).settings.operation_timeout
     try:
         return await append()
     except WrongExpectedVersion as refusal:

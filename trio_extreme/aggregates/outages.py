@@ -7,11 +7,11 @@ the time that it has waited for an absent server counts, or else the timeouts of
 import trio
 
 from trio_extreme.aggregates.turns import Outage, Step, Turn
-from trio_extreme.client.connection import Connection
+from trio_extreme.client.connection import Connection, engine_of
 from trio_extreme.client.probing import ask_last_number
 from trio_extreme.engine.pending import RETRY_DELAY
 from trio_extreme.errors import OperationTimedOut, TemporaryError, TooManyConflicts, TrioExtremeError
-from trio_extreme.model.settings import Settings, spelling_of
+from trio_extreme.model.settings import spelling_of
 
 
 def note_outage(conn: Connection, turn: Turn, error: TrioExtremeError) -> None:
@@ -24,7 +24,7 @@ def note_outage(conn: Connection, turn: Turn, error: TrioExtremeError) -> None:
         # The function may have used another connection, so the next call has to ask before it gives up.
         since = now
     else:
-        since = max(turn.step_began, now - settings_of(conn).operation_timeout)
+        since = max(turn.step_began, now - engine_of(conn).settings.operation_timeout)
     _mark(turn, Outage(since, str(error), spares_reads=conn.is_connected and turn.step is not Step.READ))
 
 
@@ -33,7 +33,7 @@ async def wait_out(conn: Connection, turn: Turn, outage: Outage) -> None:
     turn.begin(Step.SERVER)
     # Calls for its other streams wait for the server too.
     _mark(turn, outage)
-    with trio.move_on_at(max(turn.called, outage.since) + settings_of(conn).operation_timeout) as scope:
+    with trio.move_on_at(max(turn.called, outage.since) + engine_of(conn).settings.operation_timeout) as scope:
         # No question is sent for a call whose time is up.
         await trio.lowlevel.checkpoint()
         while not await _answers(conn, next(iter(turn.queues)), outage):  # noqa: ASYNC110 - only asking shows it
@@ -62,11 +62,7 @@ async def _answers(conn: Connection, stream: str, outage: Outage) -> bool:
     return True
 
 
-def settings_of(conn: Connection) -> Settings:
-    return conn._engine.settings  # noqa: SLF001 - programs give `Aggregates` nothing but a connection
-
-
 def describe_timeout(conn: Connection) -> str:
     """Return the value of `operation_timeout`, and its name as the user has spelled it."""
-    settings = settings_of(conn)
+    settings = engine_of(conn).settings
     return f"{settings.operation_timeout:g} s ({spelling_of(settings).name('operation_timeout')})"

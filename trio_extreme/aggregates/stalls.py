@@ -9,7 +9,7 @@ from contextvars import Context
 import trio
 
 from trio_extreme.aggregates.turns import Queues, Step, Turn
-from trio_extreme.client.connection import Connection
+from trio_extreme.client.connection import Connection, engine_of
 from trio_extreme.net.reminders import FIRST_REMINDER
 from trio_extreme.net.runs import check_run
 
@@ -28,7 +28,7 @@ class StallWatch:
 
     def start(self, conn: Connection) -> None:
         """Start the task among those of the connection, unless it runs or the connection has ended."""
-        requests = conn._engine.requests  # noqa: SLF001 - programs give `Aggregates` no nursery
+        requests = engine_of(conn).requests
         check_run(requests.owner)
         if not self._is_running and requests.nursery is not None and requests.ended is None:
             # It serves all callers, so its log records must not get the context of this one.

@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 
+from trio_extreme.client.connection import engine_of
 from trio_extreme.copying.consumers.markers import find_event
 from trio_extreme.copying.links import follow_link
 from trio_extreme.copying.reading.servers import Server, Source
@@ -19,7 +20,7 @@ async def refuse_other_log(source: Source, stream: str, event_ref: EventRef, whe
     place = event_ref.checkpoint
     with suppress(CheckpointError):
         if isinstance(source, Server) and isinstance(place, Position):
-            check = LogCheck(source.conn._engine, where, stream, None)  # noqa: SLF001 - the library's own check
+            check = LogCheck(engine_of(source.conn), where, stream, None)
             check.event_ref, check.furthest = event_ref, place
             await check.wait()
             return

@@ -75,12 +75,8 @@ class Entry:
     def from_json(cls, members: dict[str, Any]) -> Self:
         for name in ("first", "last"):
             if event := members[name]:
-                members[name] = SourceEvent(
-                    Position.parse(event["position"]),
-                    event["id"],
-                    event["stream"],
-                    event["number"],
-                )
+                position = Position.parse(event["position"])
+                members[name] = SourceEvent(position, event["id"], event["stream"], event["number"])
         if members["target_position"]:
             members["target_position"] = Position.parse(members["target_position"])
         return cls(**members)

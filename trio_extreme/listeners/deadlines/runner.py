@@ -143,7 +143,7 @@ class DeadlineRunner(PlainRunner):
 
     # --- the index
 
-    async def _raise_or_wait(self, error: CheckpointMismatch) -> None:  # noqa: ARG002 - its remedies do not apply
+    async def _handle_mismatch(self, error: CheckpointMismatch) -> None:  # noqa: ARG002 - its remedies do not apply
         self._refuted = self.known_checkpoints()
         self.fitting_server = None
         self._forget_checkpoints()

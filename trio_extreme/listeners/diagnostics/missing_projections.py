@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 
 import trio
 
-from trio_extreme.client.connection import Connection
+from trio_extreme.client.connection import Connection, engine_of
 from trio_extreme.engine.background import background_check
 from trio_extreme.errors import projection_of
 from trio_extreme.model.filters import Filter
@@ -32,7 +32,7 @@ async def expecting_stream(
     advice = _advise_on_hyphen(index, "$idx-ce-") if index else _advise_on_hyphen(stream, "$ce-")
 
     async def look_at_index() -> None:
-        engine = conn._engine
+        engine = engine_of(conn)
         if await engine.filter_support.find_index(filter, credentials, engine.requests.deadline()) is None:
             return
         if not [event async for event in conn.read_all(count=1, filter=filter, credentials=credentials)]:

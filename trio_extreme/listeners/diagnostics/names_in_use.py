@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from threading import Lock
 from weakref import WeakKeyDictionary, finalize
 
+from trio_extreme.checkpoints.driver_store import DriverStore, storage_of
 from trio_extreme.checkpoints.file import FileCheckpoints
-from trio_extreme.checkpoints.sql.driver_store import DriverStore, storage_of
 from trio_extreme.checkpoints.sql.store import SqlCheckpoints
 from trio_extreme.model.values import as_str
 

@@ -12,7 +12,7 @@ from shlex import quote
 from typing import Any, NamedTuple, Self
 
 from trio_extreme.checkpoints.texts import from_text
-from trio_extreme.client.connection import Connection
+from trio_extreme.client.connection import Connection, engine_of
 from trio_extreme.errors import AccessDenied, CheckpointError, StreamDeleted, WrongExpectedVersion
 from trio_extreme.model.events import TOMBSTONE_TYPE, Event, RecordedEvent
 from trio_extreme.model.filters import Filter
@@ -190,7 +190,7 @@ class StoredRecord:
         # `set_metadata` would read the metadata once more, to keep what this copy has already.
         write = SetMetadata(self.stream, new, new.version, require_master=True)
         try:
-            written = await self._conn._engine.requests.call(write, self._credentials)
+            written = await engine_of(self._conn).requests.call(write, self._credentials)
         except WrongExpectedVersion, StreamDeleted:
             await self.read()  # noqa: ASYNC120 - the error is handled
             return False

@@ -8,10 +8,10 @@ import trio
 from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.event_refs import Known
 from trio_extreme.errors import CheckpointBeyondEnd
-from trio_extreme.listeners.failures.retry_logging import Outage, logger
+from trio_extreme.listeners.failures.retry_logging import Outage
 from trio_extreme.listeners.progress import is_before
 from trio_extreme.listeners.runners.runner import DATABASE_DELAY, Runner
-from trio_extreme.listeners.sources.restores import FITTING, until_fitting
+from trio_extreme.listeners.sources.restores import raise_or_wait
 from trio_extreme.listeners.waiting.stalls import Waits
 from trio_extreme.model.values import Position
 from trio_extreme.reading.same_log import CheckpointMismatch, CheckpointOfOtherLog
@@ -62,20 +62,15 @@ class CheckpointCheck:
                 # A rebuild may have reset the checkpoints, for example while the check waited for a leader.
                 checked, stored = stored, await self._load()  # noqa: ASYNC120 - the next call finds it too
                 if stored == checked:
-                    await self._raise_or_wait(error, stored)  # noqa: ASYNC120 - as above
+                    await self._handle_mismatch(error, stored)  # noqa: ASYNC120 - as above
                     return None
             else:
                 return stored
 
-    async def _raise_or_wait(self, error: CheckpointMismatch, stored: Known) -> None:
-        runner = self._runner
-        if runner.source.on_ahead == "raise":
-            raise error
-        logger.error("%s. Its callers wait until the checkpoint fits", error)
+    async def _handle_mismatch(self, error: CheckpointMismatch, stored: Known) -> None:
         waits = Waits(self._who)
         async with waits.watched():
-            with waits.of(FITTING):
-                await until_fitting(runner.source, self._who, error, stored, runner.load_checkpoints)
+            await raise_or_wait(self._runner.source, waits, error, stored, self._runner.load_checkpoints)
 
     async def _load(self) -> Known:
         outage = Outage(self._who, "its database")

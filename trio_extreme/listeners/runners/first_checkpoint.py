@@ -80,7 +80,7 @@ async def _find_beginning(source: Source) -> int:
 async def _find_last_number(source: Source) -> int | None:
     """Return the stream's last number, even after a soft delete. None if it is deleted, and this user cannot tell."""
     last = await _ask(source, ProbeStream)
-    if last is None and not source.conn._engine.settings.read_only:
+    if last is None and not source.engine.settings.read_only:
         # Over gRPC, only the rejection of an append has the number.
         with suppress(AccessDenied, BadRequest, NotMaster, Unsupported):
             return await _ask(source, SearchStream)
@@ -90,7 +90,7 @@ async def _find_last_number(source: Source) -> int | None:
 async def _ask(source: Source, kind: type[ReadStream]) -> int | None:
     read = kind(source.stream, LAST, 1, backwards=True, resolve_links=False, require_master=False)
     try:
-        page = await source.conn._engine.requests.call(read, source.credentials)
+        page = await source.engine.requests.call(read, source.credentials)
     except StreamNotFound as error:
         return error.last_number  # noqa: ASYNC910 - the call has waited
     return page.last_number

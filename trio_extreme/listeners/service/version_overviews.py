@@ -10,9 +10,9 @@ from typing import Any, NamedTuple
 
 import trio
 
-from trio_extreme.checkpoints.sql.driver_store import DriverStore
-from trio_extreme.checkpoints.sql.postgres.survey import open_survey
+from trio_extreme.checkpoints.driver_store import DriverStore
 from trio_extreme.checkpoints.sql.store import SqlCheckpoints
+from trio_extreme.checkpoints.survey import open_survey
 from trio_extreme.checkpoints.version import read_model_of
 from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.service.overview import Overview, load_reports, read_overview

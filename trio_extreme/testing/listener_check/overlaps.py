@@ -5,7 +5,7 @@ from copy import copy
 
 import trio
 
-from trio_extreme.checkpoints.sql.driver_session import DriverSession
+from trio_extreme.checkpoints.drivers.session import DriverSession
 from trio_extreme.checkpoints.sql.session import Session
 from trio_extreme.model.events import Event
 from trio_extreme.net.nursery import open_plain_nursery

@@ -7,9 +7,9 @@ with that table, whereas a table of its own would outlast `pg_restore --clean` o
 from collections.abc import Collection
 
 from trio_extreme.checkpoints.drivers.base import Connection
+from trio_extreme.checkpoints.drivers.checkpoint_facts import Table
 from trio_extreme.checkpoints.sql.errors import NO_LOCK, NO_PRIVILEGE, classify, code_of
 from trio_extreme.checkpoints.sql.postgres import tables
-from trio_extreme.checkpoints.sql.postgres.checkpoint_facts import Table
 from trio_extreme.checkpoints.sql.setup_runs import SetupRuns
 from trio_extreme.checkpoints.sql.tokens import names_in
 

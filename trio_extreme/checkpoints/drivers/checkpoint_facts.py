@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from trio_extreme.checkpoints.sql.postgres.outside_writes import OutsideWrites
+from trio_extreme.checkpoints.drivers.outside_writes import OutsideWrites
 
 
 class Table(NamedTuple):

@@ -10,9 +10,9 @@ import trio
 
 from trio_extreme.checkpoints.base import NAME_IS_TAKEN, DatabaseUnavailable
 from trio_extreme.checkpoints.drivers.base import Database
-from trio_extreme.checkpoints.sql.driver_session import DriverSession
+from trio_extreme.checkpoints.drivers.checkpoint_facts import CheckpointFacts
+from trio_extreme.checkpoints.drivers.session import DriverSession
 from trio_extreme.checkpoints.sql.errors import leaves_of
-from trio_extreme.checkpoints.sql.postgres.checkpoint_facts import CheckpointFacts
 from trio_extreme.checkpoints.sql.postgres.pool import Pool, logging_in, make_room, using_pool
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.checkpoints.sql.postgres.setup_retries import ChooseLimit, until_set_up

@@ -19,11 +19,11 @@ from typing import Any, NamedTuple
 import trio
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
+from trio_extreme.checkpoints.driver_store import DriverStore
+from trio_extreme.checkpoints.drivers.checkpoint_facts import Table
 from trio_extreme.checkpoints.sql import statuses
-from trio_extreme.checkpoints.sql.driver_store import DriverStore
 from trio_extreme.checkpoints.sql.errors import NO_LOCK, READ_ONLY, code_of, first_line
 from trio_extreme.checkpoints.sql.postgres import tables
-from trio_extreme.checkpoints.sql.postgres.checkpoint_facts import Table
 from trio_extreme.checkpoints.sql.postgres.locks import lock_key
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.checkpoints.sql.postgres.setup_retries import first_limit

@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
-from trio_extreme.checkpoints.sql.driver_store import DriverStore
-from trio_extreme.checkpoints.sql.postgres.checkpoint_facts import CheckpointFacts
+from trio_extreme.checkpoints.driver_store import DriverStore
+from trio_extreme.checkpoints.drivers.checkpoint_facts import CheckpointFacts
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.checkpoints.sql.postgres.tables import prepare_tables, table_in
 from trio_extreme.checkpoints.sql.store import OBSERVER

@@ -10,15 +10,15 @@ import trio
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.drivers.base import Connection, Status
+from trio_extreme.checkpoints.drivers.checkpoint_facts import CheckpointFacts
 from trio_extreme.checkpoints.drivers.statement_gate import POLL_INTERVAL
+from trio_extreme.checkpoints.drivers.watchdog import cut_if_silent
 from trio_extreme.checkpoints.sql.errors import IN_FAILED_TRANSACTION, Cause, classify, code_of, first_line, leaves_of
-from trio_extreme.checkpoints.sql.postgres.checkpoint_facts import CheckpointFacts
 from trio_extreme.checkpoints.sql.session import OWN_TRANSACTION, Session
 from trio_extreme.checkpoints.sql.statements import BY_DIALECT, MYSQL, MYSQL_NAME_AS_HEX, OTHER, Result
 from trio_extreme.checkpoints.sql.store import InUseByHooks
 from trio_extreme.checkpoints.sql.table_use import filled_in_mysql, filled_in_sqlite
 from trio_extreme.checkpoints.sql.traces import leave_trace_in_sqlite, refuse_dropped_table_in_sqlite
-from trio_extreme.checkpoints.sql.watchdog import cut_if_silent
 from trio_extreme.checkpoints.transactional import TransactionAborted
 from trio_extreme.errors import CheckpointError
 from trio_extreme.model.advice import REPEATS_SIDE_EFFECTS

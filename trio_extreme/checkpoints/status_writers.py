@@ -4,10 +4,10 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from typing import Any, Protocol
 
-from trio_extreme.checkpoints.sql.driver_store import is_in_postgres
-from trio_extreme.checkpoints.sql.postgres.status_session import open_shared_writer
+from trio_extreme.checkpoints.driver_store import is_in_postgres
 from trio_extreme.checkpoints.sql.statuses import StatusTable
 from trio_extreme.checkpoints.sql.store import OBSERVER, SqlCheckpoints, open_session
+from trio_extreme.checkpoints.status_session import open_shared_writer
 from trio_extreme.errors import CheckpointError
 
 
