@@ -32,8 +32,8 @@ class Jobs:
 @pytest.fixture(
     params=[
         "4.1.1",
-        pytest.param("26.1", marks=pytest.identity.slow),
-        *(pytest.param(each, marks=pytest.identity.long) for each in RARELY),
+        pytest.param("26.1", marks=pytest.mark.slow),
+        *(pytest.param(each, marks=pytest.mark.long) for each in RARELY),
     ]
 )
 def version(request):

@@ -13,7 +13,7 @@ from trio_extreme.telemetry import instrument
 
 __all__ = ["face", "server", "settings"]
 
-pytestmark = pytest.identity.parametrize("version", ["26.1"])
+pytestmark = pytest.mark.parametrize("version", ["26.1"])
 
 
 def accounts_of(face, conn):
@@ -42,7 +42,7 @@ async def pay_each_other(face, kinds, nested):
     return errors
 
 
-@pytest.identity.parametrize("is_in_child", [False, True], ids=["directly", "in a child"])
+@pytest.mark.parametrize("is_in_child", [False, True], ids=["directly", "in a child"])
 @in_face
 async def test_two_commands_that_load_each_other_both_end(face, settings, is_in_child):
     async def load(target):
@@ -59,7 +59,7 @@ async def test_two_commands_that_load_each_other_both_end(face, settings, is_in_
         assert [await face.do(accounts.load(stream)) for stream in "ab"] == [(Account([1]), 0)] * 2
 
 
-@pytest.identity.parametrize("connections", [1, 2])
+@pytest.mark.parametrize("connections", [1, 2])
 @in_face
 async def test_a_command_that_closes_a_cycle_across_two_aggregates_raises(face, settings, connections):
     async def pay(target):

@@ -24,14 +24,14 @@ from trio_extreme import InvalidArgument, NewEvent, OutcomeUnknown, WrongExpecte
 from trio_extreme.messages import Command
 from trio_extreme.testing import recorded
 
-one_version = pytest.identity.parametrize("version", ["4.1.1"])
+one_version = pytest.mark.parametrize("version", ["4.1.1"])
 
 
 async def metadata_in(conn, stream="a"):
     return [event.metadata and json.loads(event.metadata) async for event in conn.read_stream(unique(stream))]
 
 
-@pytest.identity.server
+@pytest.mark.server
 async def test_a_cause_counts_once_however_it_is_delivered(conn, accounts):
     assert not (await accounts.decide(unique("a"), deposit(1), cause=cause(), purpose="fee")).is_repeat
     # A move can change the number, and each link has an id of its own.
@@ -54,7 +54,7 @@ async def test_the_key_of_a_cause_is_the_same_in_every_release(conn):
 
 
 @one_version
-@pytest.identity.server
+@pytest.mark.server
 async def test_each_purpose_counts_once_and_a_repeat_is_not_logged(conn, caplog):
     accounts = accounts_on(conn)
     for purpose in ("charge", "fee", "charge", "", ""):
@@ -63,7 +63,7 @@ async def test_each_purpose_counts_once_and_a_repeat_is_not_logged(conn, caplog)
 
 
 @one_version
-@pytest.identity.server
+@pytest.mark.server
 async def test_an_id_alone_decides_about_repeats(conn, caplog):
     accounts = accounts_on(conn)
     await accounts.decide(unique("a"), deposit(1), id=ID)
@@ -75,7 +75,7 @@ async def test_an_id_alone_decides_about_repeats(conn, caplog):
 
 
 @one_version
-@pytest.identity.server
+@pytest.mark.server
 async def test_only_a_correlation_id_that_does_no_harm_is_passed_on(conn):
     passed = {b'"r7"': "r7", b"42": 42, b"true": True, b"1e999": "1e999", b"NaN": "NaN", b"%d" % 2**60: str(2**60)}
     cases = {b'{"user":1,"$correlationId":%s}' % text: value for text, value in passed.items()}
@@ -87,7 +87,7 @@ async def test_only_a_correlation_id_that_does_no_harm_is_passed_on(conn):
 
 
 @one_version
-@pytest.identity.server
+@pytest.mark.server
 async def test_own_metadata_wins_then_the_functions_then_the_causes(conn):
     shared = ContextVar("shared", default=None)
     accounts = accounts_on(conn, metadata=shared.get)
@@ -109,7 +109,7 @@ async def test_own_metadata_wins_then_the_functions_then_the_causes(conn):
 
 
 @one_version
-@pytest.identity.server
+@pytest.mark.server
 async def test_frozendicts_are_merged_like_dicts(conn):
     accounts = accounts_on(conn, metadata=lambda: frozendict(user="ana"))
     await accounts.decide(unique("a"), deposit(1), cause=cause(), purpose="fee", metadata=frozendict(via="job"))
@@ -119,7 +119,7 @@ async def test_frozendicts_are_merged_like_dicts(conn):
 
 
 @one_version
-@pytest.identity.server
+@pytest.mark.server
 async def test_metadata_takes_ids_and_times_and_is_otherwise_stored_as_given(conn):
     at = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
     for metadata in ({"z": [ID, at], "$correlationId": None}, [1], {}):
@@ -130,7 +130,7 @@ async def test_metadata_takes_ids_and_times_and_is_otherwise_stored_as_given(con
 
 
 @one_version
-@pytest.identity.parametrize(
+@pytest.mark.parametrize(
     ("shared", "arguments", "complaint"),
     [
         (None, {"cause": ID}, "cause must be an event"),
@@ -148,7 +148,7 @@ async def test_metadata_takes_ids_and_times_and_is_otherwise_stored_as_given(con
         ({"user": 1}, {}, "metadata must be a function"),
     ],
 )
-@pytest.identity.server
+@pytest.mark.server
 async def test_a_mistake_is_refused_before_the_function_runs(conn, shared, arguments, complaint):
     with pytest.raises(InvalidArgument, match=complaint):
         await accounts_on(conn, metadata=shared).decide(unique("a"), never, **arguments)
@@ -162,7 +162,7 @@ async def test_another_command_with_a_used_id_is_a_repeat_but_a_lost_answer_is_n
     assert (stored.is_repeat, dropped.is_repeat, dropped.events) == (False, True, stored.events)
 
 
-@pytest.identity.parametrize("is_ours", [True, False])
+@pytest.mark.parametrize("is_ours", [True, False])
 async def test_events_that_are_found_after_a_lost_answer_are_a_repeat_only_if_another_call_wrote_them(
     conn, accounts, monkeypatch, is_ours
 ):

@@ -14,8 +14,8 @@ from trio_extreme.client.probing import ask_last_number
 
 SEEDS = [
     pytest.param(range(10), id="few"),
-    pytest.param(range(10, 50), id="more", marks=pytest.identity.slow),
-    pytest.param(range(50, 400), id="many", marks=pytest.identity.long),
+    pytest.param(range(10, 50), id="more", marks=pytest.mark.slow),
+    pytest.param(range(50, 400), id="many", marks=pytest.mark.long),
 ]
 SNAPSHOTS = Snapshots("changes", Account, version=1, every=40)
 OPTIONS = {
@@ -82,8 +82,8 @@ async def check_current_state(conn, stream, *, options, has_checks):
     return bool(results)
 
 
-@pytest.identity.parametrize("options", OPTIONS.values(), ids=OPTIONS)
-@pytest.identity.parametrize("seeds", SEEDS)
+@pytest.mark.parametrize("options", OPTIONS.values(), ids=OPTIONS)
+@pytest.mark.parametrize("seeds", SEEDS)
 def test_the_current_state(version, seeds, options):
     assert any(run_seeds(seeds, version, partial(check_current_state, options=options, has_checks=version == "26.1")))
 
@@ -109,13 +109,13 @@ async def check_earlier_state(conn, stream, *, is_whole):
     return True
 
 
-@pytest.identity.parametrize("is_whole", [True, False], ids=["whole", "remaining"])
-@pytest.identity.parametrize("seeds", SEEDS)
+@pytest.mark.parametrize("is_whole", [True, False], ids=["whole", "remaining"])
+@pytest.mark.parametrize("seeds", SEEDS)
 def test_an_earlier_state(version, seeds, is_whole):
     assert any(run_seeds(seeds, version, partial(check_earlier_state, is_whole=is_whole)))
 
 
-@pytest.identity.parametrize("version", ["26.1"])
+@pytest.mark.parametrize("version", ["26.1"])
 async def test_a_deleted_stream_that_is_recreated_and_emptied_while_its_end_is_looked_up(conn, monkeypatch):
     """Too many changes must fall at the right moments for the seeds to find this."""
 

@@ -47,7 +47,7 @@ from trio_extreme.embedded import open_cluster
 from trio_extreme.messages import Command
 
 
-@pytest.identity.server
+@pytest.mark.server
 async def test_the_result_has_the_state_the_events_and_their_numbers(conn, accounts):
     assert await accounts.load(unique("a")) == (Account(), NO_STREAM)
     await accounts.decide(unique("a"), deposit(10))
@@ -60,10 +60,8 @@ async def test_the_result_has_the_state_the_events_and_their_numbers(conn, accou
     assert [event.metadata async for event in conn.read_stream(unique("a"))] == [b"", b'{"by":"ana"}', b'{"by":"ana"}']
 
 
-@pytest.identity.parametrize(
-    "function", [withdraw(10), withdraw(20), lambda _: []], ids=["events", "refusal", "nothing"]
-)
-@pytest.identity.server
+@pytest.mark.parametrize("function", [withdraw(10), withdraw(20), lambda _: []], ids=["events", "refusal", "nothing"])
+@pytest.mark.server
 async def test_every_kind_of_decision_is_made_again_after_a_conflict(conn, accounts, function):
     await accounts.decide(unique("a"), deposit(10))
     seen = []
@@ -79,7 +77,7 @@ async def test_every_kind_of_decision_is_made_again_after_a_conflict(conn, accou
     assert result.state.changes == await changes_in(conn)
 
 
-@pytest.identity.slow
+@pytest.mark.slow
 async def test_conflicts_end_after_twenty_attempts_with_pauses(conn, accounts):
     async def disturbed(_):
         await conn.append("a", TYPES.encode(Deposited(1)))
@@ -92,7 +90,7 @@ async def test_conflicts_end_after_twenty_attempts_with_pauses(conn, accounts):
     assert await changes_in(conn) == [1] * 20
 
 
-@pytest.identity.slow
+@pytest.mark.slow
 async def test_too_many_conflicts_are_no_outage_for_the_next_command(conn, accounts, nursery, monkeypatch):
     async def disturbed(_):
         if not queued:
@@ -107,7 +105,7 @@ async def test_too_many_conflicts_are_no_outage_for_the_next_command(conn, accou
     assert (await accounts.decide("a", deposit(7))).state.changes == [*[1] * 20, 5, 7]
 
 
-@pytest.identity.server
+@pytest.mark.server
 async def test_a_refusal_stores_nothing_and_is_decided_again(conn, accounts):
     with pytest.raises(Overdrawn):
         await accounts.decide(unique("a"), withdraw(5), id="w")
@@ -128,8 +126,8 @@ async def test_a_repeat_returns_its_first_events_and_the_current_state(node, con
         assert (again.state, again.number) == (Account([1, 2, 3, 4]), 3)
 
 
-@pytest.identity.parametrize("ours", [(1, 2), (1,), (1, 2, 3), (8, 9), ()])
-@pytest.identity.server
+@pytest.mark.parametrize("ours", [(1, 2), (1,), (1, 2, 3), (8, 9), ()])
+@pytest.mark.server
 async def test_of_two_replicas_with_one_id_the_first_counts_whatever_the_second_decides(conn, accounts, ours):
     async def overtaken(_):
         await accounts_on(conn).decide(unique("a"), deposit(1, 2), id="x")
@@ -140,7 +138,7 @@ async def test_of_two_replicas_with_one_id_the_first_counts_whatever_the_second_
     assert await changes_in(conn) == [1, 2]
 
 
-@pytest.identity.server
+@pytest.mark.server
 async def test_of_two_replicas_that_decide_the_same_exactly_one_gets_a_position(conn, accounts):
     results = []
 
@@ -166,8 +164,8 @@ async def test_the_key_in_event_ids_is_derived_from_the_id_and_the_stream_in_eve
     assert len({each[-12:] for each in ids}) == 4
 
 
-@pytest.identity.parametrize("id_", [None, "x"])
-@pytest.identity.parametrize("before", [(), (5,)])
+@pytest.mark.parametrize("id_", [None, "x"])
+@pytest.mark.parametrize("before", [(), (5,)])
 async def test_a_lost_answer_does_not_run_the_function_again(node, conn, accounts, id_, before):
     await accounts.decide("a", deposit(*before))
     calls = []
@@ -182,7 +180,7 @@ async def test_a_lost_answer_does_not_run_the_function_again(node, conn, account
     assert len(calls) == 1
 
 
-@pytest.identity.parametrize(
+@pytest.mark.parametrize(
     "errors", [[OutcomeUnknown("")] * 3, [OutcomeUnknown(""), OperationTimedOut()], [OperationTimedOut()]]
 )
 async def test_an_append_that_stays_in_doubt_is_never_reported_as_failed(conn, accounts, monkeypatch, errors):
@@ -201,7 +199,7 @@ async def test_an_append_that_stays_in_doubt_is_never_reported_as_failed(conn, a
     assert await accounts.load("a") == (Account([5]), 0)
 
 
-@pytest.identity.slow
+@pytest.mark.slow
 async def test_a_command_that_is_cancelled_at_any_moment_counts_once_when_repeated(node, conn, accounts):
     node.faults.delay(0.01)
     written_anyway = 0
@@ -214,9 +212,9 @@ async def test_a_command_that_is_cancelled_at_any_moment_counts_once_when_repeat
     assert await changes_in(conn) == list(range(10))
 
 
-@pytest.identity.parametrize("function", [withdraw(5), lambda _: []], ids=["refusal", "nothing"])
-@pytest.identity.parametrize("before", [(1,), (), "metadata"], ids=["events", "new", "only metadata"])
-@pytest.identity.slow
+@pytest.mark.parametrize("function", [withdraw(5), lambda _: []], ids=["refusal", "nothing"])
+@pytest.mark.parametrize("before", [(1,), (), "metadata"], ids=["events", "new", "only metadata"])
+@pytest.mark.slow
 async def test_no_decision_rests_on_a_read_during_an_election(version, options, function, before, autojump_clock):
     seen = []
 
@@ -241,9 +239,9 @@ async def test_no_decision_rests_on_a_read_during_an_election(version, options, 
     assert (seen[0], seen[-1]) == (sum(before), sum(before) + 9)
 
 
-@pytest.identity.parametrize("function", [withdraw(5), lambda _: []], ids=["refusal", "nothing"])
-@pytest.identity.parametrize("state", ["new", "only metadata", "events"])
-@pytest.identity.parametrize("version", ["26.1"])
+@pytest.mark.parametrize("function", [withdraw(5), lambda _: []], ids=["refusal", "nothing"])
+@pytest.mark.parametrize("state", ["new", "only metadata", "events"])
+@pytest.mark.parametrize("version", ["26.1"])
 async def test_no_command_breaks_scavenges_whenever_its_stream_is_hard_deleted(node, conn, function, state):
     accounts, outcomes = accounts_on(conn), set()
 
@@ -272,7 +270,7 @@ async def test_no_command_breaks_scavenges_whenever_its_stream_is_hard_deleted(n
     assert not node.store.appends_past_tombstones()
 
 
-@pytest.identity.server
+@pytest.mark.server
 async def test_the_number_that_the_user_saw_must_be_the_last(conn, accounts):
     for wrong in (0, STREAM_EXISTS):
         with pytest.raises(WrongExpectedVersion):
@@ -318,14 +316,14 @@ async def test_commands_for_one_stream_take_turns_in_their_order(conn, accounts)
     assert not accounts._queues
 
 
-@pytest.identity.server
+@pytest.mark.server
 async def test_a_function_that_waits_for_its_own_stream_gets_an_error(accounts):
     with pytest.raises(RuntimeError, match="cannot wait for itself"):
         await accounts.decide(unique("a"), lambda _: accounts.decide(unique("a"), never))
 
 
-@pytest.identity.parametrize("stream", ["a", ALL])
-@pytest.identity.slow
+@pytest.mark.parametrize("stream", ["a", ALL])
+@pytest.mark.slow
 async def test_a_listener_reaches_every_kind_of_result(conn, accounts, stream):
     handled = []
 
@@ -345,7 +343,7 @@ async def test_a_listener_reaches_every_kind_of_result(conn, accounts, stream):
                 assert handled[-1] == number
 
 
-@pytest.identity.server
+@pytest.mark.server
 async def test_an_unknown_type_stops_a_command_unless_it_is_ignored(conn, accounts):
     await conn.append(unique("a"), NewEvent("Noted"))
     assert (await accounts.decide(unique("a"), deposit(1))).number == 1
@@ -355,7 +353,7 @@ async def test_an_unknown_type_stops_a_command_unless_it_is_ignored(conn, accoun
             await accounts.decide(unique("a"), never)
 
 
-@pytest.identity.parametrize(
+@pytest.mark.parametrize(
     ("function", "arguments", "complaint"),
     [
         (lambda _: None, {}, "must return a list of events, which may be empty, not NoneType"),
@@ -370,15 +368,15 @@ async def test_an_unknown_type_stops_a_command_unless_it_is_ignored(conn, accoun
         (never, {"expected": "3"}, "expected must be"),
     ],
 )
-@pytest.identity.parametrize("version", ["4.1.1"])
-@pytest.identity.server
+@pytest.mark.parametrize("version", ["4.1.1"])
+@pytest.mark.server
 async def test_a_mistake_stores_nothing(conn, function, arguments, complaint):
     with pytest.raises(InvalidArgument, match=complaint):
         await accounts_on(conn).decide(unique("a"), function, **arguments)
     assert await conn.last_number(unique("a")) is None
 
 
-@pytest.identity.server
+@pytest.mark.server
 async def test_an_event_that_evolve_fails_at_is_not_stored(conn):
     with pytest.raises(ZeroDivisionError):
         await accounts_on(conn, initial=int, evolve=lambda _, event: 1 / event.amount).decide(
@@ -387,7 +385,7 @@ async def test_an_event_that_evolve_fails_at_is_not_stored(conn):
     assert await conn.last_number(unique("a")) is None
 
 
-@pytest.identity.parametrize(
+@pytest.mark.parametrize(
     "wrong",
     [{"types": [Deposited]}, {"initial": Account()}, {"evolve": changes_in}, {"cache_size": True}],
     ids=lambda wrong: next(iter(wrong)),

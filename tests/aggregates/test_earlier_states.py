@@ -43,7 +43,7 @@ async def events(conn):
     return [event async for event in conn.read_stream(unique("account"))]
 
 
-@pytest.identity.server
+@pytest.mark.server
 async def test_the_state_as_of_a_number_leaves_the_cache_alone(conn, events):
     accounts = accounts_of(conn, cache_size=100)
     assert await accounts.load(unique("account")) == (111, 2)
@@ -55,7 +55,7 @@ async def test_the_state_as_of_a_number_leaves_the_cache_alone(conn, events):
             await accounts.load(stream, as_of=4)
 
 
-@pytest.identity.server
+@pytest.mark.server
 async def test_the_state_as_of_a_time_includes_the_events_of_that_moment(conn, events):
     accounts, tick = accounts_of(conn), timedelta(microseconds=1)
     for moment in [event.created + offset for event in events for offset in (-tick, 0 * tick)]:
@@ -65,8 +65,8 @@ async def test_the_state_as_of_a_time_includes_the_events_of_that_moment(conn, e
     assert await accounts.load(unique("nothing"), as_of=datetime.now(UTC)) == (0, NO_STREAM)
 
 
-@pytest.identity.parametrize("version", ["3.9.4", "4.1.1", "26.1"])
-@pytest.identity.server
+@pytest.mark.parametrize("version", ["3.9.4", "4.1.1", "26.1"])
+@pytest.mark.server
 async def test_events_that_are_gone_are_not_taken_for_an_empty_state(conn, events):
     await conn.set_metadata(unique("account"), StreamMetadata(truncate_before=1))
     assert await accounts_of(conn, whole_history=False).load(unique("account"), as_of=1) == (10, 1)
@@ -78,7 +78,7 @@ async def test_events_that_are_gone_are_not_taken_for_an_empty_state(conn, event
         await accounts_of(conn).load(unique("account"), as_of=events[-1].created)
 
 
-@pytest.identity.server
+@pytest.mark.server
 async def test_other_values_of_as_of_are_rejected(conn):
     for wrong in -2, True, "1", datetime(2026, 1, 1):  # noqa: DTZ001 - that is the mistake
         with pytest.raises(InvalidArgument, match="as_of must be an event number, or a datetime with a time zone"):

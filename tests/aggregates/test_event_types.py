@@ -43,7 +43,7 @@ def test_a_class_is_written_and_read_under_its_stored_name(types):
     assert repr(types) == "<EventTypes of Returned, Lent.v2, Lent, Library.Lent>"
 
 
-@pytest.identity.parametrize(
+@pytest.mark.parametrize(
     ("name", "data", "fee"),
     [
         ("Library.Lent", '{"member": "ana", "fee": "2"}', "2"),
@@ -55,8 +55,8 @@ def test_an_older_name_is_upgraded(types, name, data, fee):
     assert repr(types.decode(recorded(name, data.encode()))) == repr(Lent("ana", Decimal(fee)))
 
 
-@pytest.identity.parametrize("name", ["Lent", "Lent.v2"])
-@pytest.identity.parametrize("data", [b"\xff", b'{"name": 1}', b"[" * 100_000], ids=["binary", "wrong", "deep"])
+@pytest.mark.parametrize("name", ["Lent", "Lent.v2"])
+@pytest.mark.parametrize("data", [b"\xff", b'{"name": 1}', b"[" * 100_000], ids=["binary", "wrong", "deep"])
 def test_data_that_does_not_fit_is_a_value_error(types, name, data):
     with pytest.raises(ValueError, match=r"decode|validation error|too deeply"):
         types.decode(recorded(name, data))
@@ -95,7 +95,7 @@ class Untyped:
     more: dict[str, Any] = field(default_factory=dict)
 
 
-@pytest.identity.parametrize(
+@pytest.mark.parametrize(
     ("body", "complaint"),
     [
         (OneWay(member="hunter2"), r"OneWay.member is refused \(missing\)"),
@@ -120,7 +120,7 @@ def test_a_time_in_the_hour_that_repeats_is_written_by_a_class_without_equality(
     assert b"02:30:00+01:00" in types.encode(Returned(datetime(2024, 10, 27, 2, 30, fold=1, tzinfo=Autumn()))).data
 
 
-@pytest.identity.parametrize(
+@pytest.mark.parametrize(
     ("call", "complaint"),
     [
         (lambda types: types.encode(Untyped()), "Untyped is not among the classes"),

@@ -30,7 +30,7 @@ from trio_extreme import (
 )
 from trio_extreme.embedded import User, open_node
 
-pytestmark = pytest.identity.slow
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
@@ -75,7 +75,7 @@ async def fill(accounts):
     await accounts.load("a")
 
 
-@pytest.identity.parametrize("loss", LOSSES)
+@pytest.mark.parametrize("loss", LOSSES)
 async def test_a_stream_without_its_beginning_is_refused(node, conn, accounts, loss):
     await fill(accounts)
     await LOSSES[loss][0](conn)
@@ -86,7 +86,7 @@ async def test_a_stream_without_its_beginning_is_refused(node, conn, accounts, l
     assert await conn.head() == end
 
 
-@pytest.identity.parametrize("loss", LOSSES)
+@pytest.mark.parametrize("loss", LOSSES)
 async def test_if_that_is_allowed_the_state_is_that_of_the_events_left(conn, options, loss):
     accounts, (lose, left) = accounts_on(conn, whole_history=False, **options), LOSSES[loss]
     await fill(accounts)
@@ -123,7 +123,7 @@ async def test_a_hard_deleted_stream_raises(conn, accounts):
         await accounts.decide("a", deposit())
 
 
-@pytest.identity.parametrize("may_write", [True, False])
+@pytest.mark.parametrize("may_write", [True, False])
 async def test_a_soft_delete_is_noticed_with_few_rights(node, conn, may_write):
     await fill(accounts_on(conn))
     await delete(conn)
@@ -137,7 +137,7 @@ async def test_a_soft_delete_is_noticed_with_few_rights(node, conn, may_write):
         assert (await accounts_on(limited, whole_history=False).load("a"))[0] == Account()
 
 
-@pytest.identity.parametrize("restored", [(), (1,), (1, 7, 3), (1, 2, 7), (1, 7, 7, 7), "by hand"], ids=str)
+@pytest.mark.parametrize("restored", [(), (1,), (1, 7, 3), (1, 2, 7), (1, 7, 7, 7), "by hand"], ids=str)
 async def test_a_restore_leaves_nothing_of_the_lost_events_in_the_cache(version, autojump_clock, restored):
     # With a clock that stands still, only the ids differ. Ids that were chosen by hand do not, but then the times do.
     is_by_hand = restored == "by hand"
@@ -244,7 +244,7 @@ async def truncate_at_once(conn):
     await conn.set_metadata("a", StreamMetadata(truncate_before=2), expected=NO_STREAM)
 
 
-@pytest.identity.parametrize("lose", [truncate_at_once, delete], ids=["truncated", "deleted"])
+@pytest.mark.parametrize("lose", [truncate_at_once, delete], ids=["truncated", "deleted"])
 async def test_events_that_go_between_two_pages_are_noticed(node, conn, lose):
     await fill(accounts_on(conn))
     node.faults.delay(1)
@@ -260,7 +260,7 @@ async def test_events_that_go_between_two_pages_are_noticed(node, conn, lose):
             await accounts_on(slow).load("a")
 
 
-@pytest.identity.parametrize("version", ["26.1"])
+@pytest.mark.parametrize("version", ["26.1"])
 async def test_a_stream_that_is_created_during_the_read_has_lost_nothing(conn, monkeypatch):
     await limit(conn, max_age=timedelta(days=1))
     get_metadata = conn.get_metadata

@@ -12,7 +12,7 @@ from tests.aggregates.accounts import accounts_on, deposit, warnings_in
 from tests.aggregates.snapshots import run_commands
 from trio_extreme import InvalidArgument, Snapshots
 
-pytestmark = pytest.identity.parametrize("version", ["4.1.1"])
+pytestmark = pytest.mark.parametrize("version", ["4.1.1"])
 
 LONG = "x" * 1_100_000
 Packed = Annotated[str, PlainSerializer(len), BeforeValidator(lambda size: "x" * size)]
@@ -48,7 +48,7 @@ def chain(depth):
     return state
 
 
-@pytest.identity.parametrize(
+@pytest.mark.parametrize(
     ("declared", "state"),
     [(Book, Book({"all": [LONG] * 100})), (frozendict[str, list[str]], frozendict(all=[LONG] * 100))],
     ids=["dict", "frozendict"],
@@ -65,7 +65,7 @@ async def test_the_json_of_a_huge_state_is_not_built(conn, caplog, declared, sta
     assert "1000000 bytes" in warning
 
 
-@pytest.identity.parametrize(
+@pytest.mark.parametrize(
     ("declared", "state"),
     [
         (str, "x" * 999_998),
@@ -84,7 +84,7 @@ async def test_a_state_whose_json_fits_is_stored(conn, caplog, declared, state):
     assert await accounts.load("a") == (state, 0)
 
 
-@pytest.identity.parametrize("depth", [210, 270])
+@pytest.mark.parametrize("depth", [210, 270])
 async def test_a_state_that_is_too_deep_for_a_snapshot_is_logged(conn, caplog, depth):
     snapshots = Snapshots("state", Link, version=1, every=1)
     options = {"initial": lambda: chain(1), "evolve": lambda *_: chain(depth), "immutable": True}

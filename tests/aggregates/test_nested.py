@@ -8,7 +8,7 @@ import trio
 from tests.aggregates.accounts import Account, Deposited, Withdrawn, accounts_on, changes_in, deposit, warnings_in
 from tests.support.server import unique
 
-pytestmark = pytest.identity.slow
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
@@ -38,8 +38,8 @@ async def directly(function, *args):
     return await function(*args)
 
 
-@pytest.identity.parametrize("call", [directly, in_child_task, partial(in_child_task, in_child_task)])
-@pytest.identity.server
+@pytest.mark.parametrize("call", [directly, in_child_task, partial(in_child_task, in_child_task)])
+@pytest.mark.server
 async def test_two_transfers_that_load_each_other_both_end(conn, accounts, call, caplog):
     seen = []
 
@@ -59,8 +59,8 @@ async def test_two_transfers_that_load_each_other_both_end(conn, accounts, call,
     assert not warnings_in(caplog)
 
 
-@pytest.identity.parametrize("call", [directly, in_child_task])
-@pytest.identity.server
+@pytest.mark.parametrize("call", [directly, in_child_task])
+@pytest.mark.server
 async def test_a_function_may_load_its_own_stream(accounts, call):
     async def double(_):
         state, _ = await call(accounts.load, unique("a"))
@@ -70,7 +70,7 @@ async def test_a_function_may_load_its_own_stream(accounts, call):
     assert (await accounts.decide(unique("a"), double)).state == Account([3, 3])
 
 
-@pytest.identity.server
+@pytest.mark.server
 async def test_any_other_load_waits_for_earlier_commands(accounts):
     async def slow(_):
         await trio.sleep(5)
@@ -84,8 +84,8 @@ async def test_any_other_load_waits_for_earlier_commands(accounts):
         assert await accounts.load(unique("a")) == (Account([1, 2]), 1)
 
 
-@pytest.identity.parametrize("streams", ["ab", "abc"])
-@pytest.identity.parametrize("is_shared", [True, False], ids=["one Aggregates", "several"])
+@pytest.mark.parametrize("streams", ["ab", "abc"])
+@pytest.mark.parametrize("is_shared", [True, False], ids=["one Aggregates", "several"])
 async def test_only_the_command_that_closes_a_cycle_raises(conn, accounts, streams, is_shared):
     kinds = {stream: accounts if is_shared else accounts_on(conn) for stream in streams}
     errors = []
@@ -112,7 +112,7 @@ async def test_only_the_command_that_closes_a_cycle_raises(conn, accounts, strea
     assert (await changes_in(conn, "a"), await changes_in(conn, streams[-1])) == ([-1], [1])
 
 
-@pytest.identity.server
+@pytest.mark.server
 async def test_a_cycle_through_several_functions_of_one_task_raises(accounts):
     with pytest.raises(RuntimeError, match=" -> ".join(repr(unique(name)) for name in "aba")):
         await accounts.decide(
@@ -136,7 +136,7 @@ async def test_a_command_in_a_function_waits_its_turn_if_that_can_come(conn, acc
     assert [await changes_in(conn, stream) for stream in "abc"] == [[1, -1, 1], [-1, 1], [-1]]
 
 
-@pytest.identity.server
+@pytest.mark.server
 async def test_a_task_that_the_function_does_not_wait_for_may_send_a_command_for_its_stream(conn, accounts, caplog):
     async def starts_another(_):
         nursery.start_soon(accounts.decide, unique("a"), deposit(2))

@@ -61,7 +61,7 @@ async def test_a_command_for_a_cached_stream_takes_two_round_trips(conn, measure
     assert (await measure(accounts.decide("a", deposit(1))))[0] == 2
 
 
-@pytest.identity.parametrize("first_call", ["load", "decide"])
+@pytest.mark.parametrize("first_call", ["load", "decide"])
 async def test_a_cached_history_has_the_window_although_its_first_call_had_no_id(conn, first_call):
     job = Jobs(conn)
     await job().decide("a", deposit(1, 2, 3, 4, 5), id="first")
@@ -73,8 +73,8 @@ async def test_a_cached_history_has_the_window_although_its_first_call_had_no_id
     assert (await cached.decide("a", never, id="first")).is_repeat
 
 
-@pytest.identity.parametrize("before", [0, 3])
-@pytest.identity.parametrize("size", [9, 10, 11, 20, 300])
+@pytest.mark.parametrize("before", [0, 3])
+@pytest.mark.parametrize("size", [9, 10, 11, 20, 300])
 async def test_a_command_that_is_longer_than_the_window_is_found_complete(conn, size, before):
     job = Jobs(conn)
     await append_ones(conn, before)
@@ -103,7 +103,7 @@ async def test_no_event_is_applied_before_the_start_of_the_stream_is_checked(con
     assert job.applied == []
 
 
-@pytest.identity.parametrize("version", ["26.1"])
+@pytest.mark.parametrize("version", ["26.1"])
 async def test_the_metadata_of_a_missing_stream_is_read_after_the_stream(conn, monkeypatch):
     """In one round trip, the server could read the metadata before a deletion, and the stream after it."""
     await append_ones(conn, 1)

@@ -37,7 +37,7 @@ from trio_extreme import (
 __all__ = ["server", "settings"]
 
 USED = "this call of a handler has already used"
-grpc_only = pytest.identity.parametrize("version", ["26.1"])
+grpc_only = pytest.mark.parametrize("version", ["26.1"])
 
 
 @dataclass
@@ -84,7 +84,7 @@ def in_step(symptom, start):
 
 @grpc_only
 @each_api
-@pytest.identity.parametrize("on_error", [None, Skip(), Retry(3, then=Park("parked"))], ids=["default", "skip", "park"])
+@pytest.mark.parametrize("on_error", [None, Skip(), Retry(3, then=Park("parked"))], ids=["default", "skip", "park"])
 @in_face
 async def test_two_services_without_a_purpose_stop_and_with_one_both_are_charged(face, settings, on_error):
     def service(amount, **purpose):
@@ -146,8 +146,8 @@ async def test_after_the_upgrade_step_the_commands_of_0_15_are_duplicates(face, 
 
 @grpc_only
 @each_api
-@pytest.identity.parametrize("batch", [None, 10])
-@pytest.identity.parametrize("has_db", [False, True])
+@pytest.mark.parametrize("batch", [None, 10])
+@pytest.mark.parametrize("has_db", [False, True])
 @in_face
 async def test_equal_lines_raise_at_each_delivery_and_the_upgrade_step_charges_each_line_once(
     face, settings, tmp_path, batch, has_db
@@ -178,7 +178,7 @@ async def test_equal_lines_raise_at_each_delivery_and_the_upgrade_step_charges_e
 
 @grpc_only
 @each_api
-@pytest.identity.parametrize("causes", [(False, False), (True, True), (True, False), (False, True)])
+@pytest.mark.parametrize("causes", [(False, False), (True, True), (True, False), (False, True)])
 @in_face
 async def test_the_second_use_of_an_id_raises_even_through_another_object(face, settings, causes):
     async def charge(event):
@@ -194,7 +194,7 @@ async def test_the_second_use_of_an_id_raises_even_through_another_object(face, 
             await face.do(listener.run())
 
 
-@pytest.identity.parametrize("shares_object", [False, True])
+@pytest.mark.parametrize("shares_object", [False, True])
 async def test_concurrent_uses_raise(conn, shares_object):
     async def handle(event):
         async with trio.open_nursery() as nursery:
@@ -255,7 +255,7 @@ def recipe(name):
 
 
 @grpc_only
-@pytest.identity.parametrize("first", ["account-ana", "account-ben"])
+@pytest.mark.parametrize("first", ["account-ana", "account-ben"])
 async def test_the_remedies_of_the_manual_pay_nobody_twice(conn, first):
     async def mistake(event):
         for name in sorted(staff, key=lambda name: name != first):
@@ -323,7 +323,7 @@ async def test_the_upgrade_step_for_a_retry_loop_applies_the_command_once(conn, 
 
 @grpc_only
 @each_api
-@pytest.identity.parametrize("depth", [1, 2])
+@pytest.mark.parametrize("depth", [1, 2])
 @in_face
 async def test_a_nested_command_is_sent_again_after_a_conflict_and_still_counts_as_a_use(face, settings, depth):
     async def nest(level, _):

@@ -93,8 +93,8 @@ def refuse(*_):
     raise Overdrawn
 
 
-@pytest.identity.parametrize("changed", "ab")
-@pytest.identity.parametrize(
+@pytest.mark.parametrize("changed", "ab")
+@pytest.mark.parametrize(
     "function",
     [transfer(1), lambda *_: ([Deposited(1)], []), lambda *_: ([], []), refuse],
     ids=["both", "one", "none", "refusal"],
@@ -115,7 +115,7 @@ async def test_every_kind_of_decision_is_made_again_if_any_stream_has_changed(co
     assert seen == [10, 15]
 
 
-@pytest.identity.slow
+@pytest.mark.slow
 async def test_conflicts_end_and_name_the_stream(conn):
     async def disturbed(*_):
         await conn.append("b", TYPES.encode(Deposited(1)))
@@ -126,7 +126,7 @@ async def test_conflicts_end_and_name_the_stream(conn):
     assert await changes_in(conn) == []
 
 
-@pytest.identity.parametrize("first", [([Deposited(1)], []), ([], [Deposited(1)]), ([Deposited(1)], [Deposited(2)])])
+@pytest.mark.parametrize("first", [([Deposited(1)], []), ([], [Deposited(1)]), ([Deposited(1)], [Deposited(2)])])
 async def test_a_repeat_is_recognised_in_any_stream_also_if_it_overtakes(conn, accounts, first):
     async def overtaken(*_):
         await pay(accounts_on(conn), "a", "b", lambda *_: first, id="x")
@@ -164,7 +164,7 @@ async def test_a_repeat_that_is_stored_between_the_two_reads_is_returned_whole(c
     assert (a.events, b.events, a.state) == ((Withdrawn(2),), (Deposited(2),), Account([5, -2]))
 
 
-@pytest.identity.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("restarts", [False, True])
 async def test_a_lost_answer_is_no_repeat_and_stores_once(node, conn, accounts, restarts):
     await accounts.decide("a", deposit(5))
     calls = []
@@ -255,8 +255,8 @@ async def test_timeouts_do_not_add_up_along_a_chain_of_streams(node):
     assert trio.current_time() - began < 2.5
 
 
-@pytest.identity.slow
-@pytest.identity.parametrize("lag", [1, 100])
+@pytest.mark.slow
+@pytest.mark.parametrize("lag", [1, 100])
 async def test_a_follower_that_lags_is_waited_for_and_named(autojump_clock, lag):
     calls = []
 
@@ -292,7 +292,7 @@ async def test_a_refusal_breaks_no_scavenge_if_a_new_stream_is_hard_deleted(node
     assert not node.store.appends_past_tombstones()
 
 
-@pytest.identity.parametrize("version", ["4.1.1", "23.10"])
+@pytest.mark.parametrize("version", ["4.1.1", "23.10"])
 async def test_a_server_without_checks_is_refused_before_the_function_runs(conn):
     with pytest.raises(Unsupported, match="checks"):
         await pay(accounts_on(conn), "a", "b", never)
@@ -318,7 +318,7 @@ async def test_a_mistake_stores_nothing(conn):
     assert await conn.last_number("a") is None
 
 
-@pytest.identity.parametrize("events", [[], [Deposited(2)]], ids=["checked", "written"])
+@pytest.mark.parametrize("events", [[], [Deposited(2)]], ids=["checked", "written"])
 async def test_a_soft_deleted_stream_takes_part_only_without_its_whole_history(conn, events):
     accounts = accounts_on(conn)
     await accounts.decide("b", deposit(9))
@@ -382,8 +382,8 @@ async def count_calls_of_waiters(accounts, count, *, is_nested):
     return calls / count
 
 
-@pytest.identity.slow
-@pytest.identity.parametrize("is_nested", [False, True])
+@pytest.mark.slow
+@pytest.mark.parametrize("is_nested", [False, True])
 async def test_queueing_and_cancelling_cost_the_same_however_many_wait(accounts, is_nested):
     few, many = [await count_calls_of_waiters(accounts, count, is_nested=is_nested) for count in (200, 3000)]
     assert 10 < many < 1.1 * few

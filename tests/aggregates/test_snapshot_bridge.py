@@ -10,7 +10,7 @@ from trio_extreme import InvalidArgument, Snapshots
 __all__ = ["face", "server", "settings"]
 
 
-@pytest.identity.parametrize("version", ["4.1.1", pytest.param("26.1", marks=pytest.identity.slow)])
+@pytest.mark.parametrize("version", ["4.1.1", pytest.param("26.1", marks=pytest.mark.slow)])
 @in_face
 async def test_a_short_lived_job_starts_from_a_snapshot(face, settings):
     applied = []

@@ -93,7 +93,7 @@ CHANGES = {
 }
 
 
-@pytest.identity.parametrize("change", CHANGES)
+@pytest.mark.parametrize("change", CHANGES)
 async def test_each_side_of_a_rolling_deploy_uses_only_its_own_snapshot(conn, caplog, change):
     old, new, content = CHANGES[change]
     await append_ones(conn, 1)
@@ -101,7 +101,7 @@ async def test_each_side_of_a_rolling_deploy_uses_only_its_own_snapshot(conn, ca
     assert warnings_in(caplog) == []
 
 
-@pytest.identity.parametrize("make", [data_class, model])
+@pytest.mark.parametrize("make", [data_class, model])
 async def test_a_new_field_includes_the_events_before_the_snapshot(conn, make):
     def release(names):
         def evolve(state, event):
@@ -117,8 +117,8 @@ async def test_a_new_field_includes_the_events_before_the_snapshot(conn, make):
     assert (state.balance, state.payout) == (6, 6)
 
 
-@pytest.identity.parametrize("make", [data_class, model])
-@pytest.identity.parametrize("has_names", [True, False])
+@pytest.mark.parametrize("make", [data_class, model])
+@pytest.mark.parametrize("has_names", [True, False])
 async def test_a_renamed_class_with_reordered_fields_keeps_its_snapshot(conn, caplog, make, has_names):
     await append_ones(conn, 1)
     await uses_snapshot(conn, make("abc"), {"a": 1, "b": 2})
@@ -128,7 +128,7 @@ async def test_a_renamed_class_with_reordered_fields_keeps_its_snapshot(conn, ca
     assert warnings_in(caplog) == []
 
 
-@pytest.identity.parametrize("change", ["new in a dataclass", "renamed in a model", "alias", "nested"])
+@pytest.mark.parametrize("change", ["new in a dataclass", "renamed in a model", "alias", "nested"])
 async def test_a_snapshot_without_field_names_is_replaced_if_its_json_has_other_keys(conn, caplog, change):
     old, new, content = CHANGES[change]
     await append_ones(conn, 1)

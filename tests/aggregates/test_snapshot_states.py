@@ -17,7 +17,7 @@ from tests.aggregates.accounts import Deposited, accounts_on, warnings_in
 from tests.aggregates.snapshots import SECRET, run_commands, stored_in
 from trio_extreme import Aggregates, EventTypes, InvalidArgument, Snapshots
 
-pytestmark = pytest.identity.parametrize("version", ["4.1.1"])
+pytestmark = pytest.mark.parametrize("version", ["4.1.1"])
 
 
 @dataclass(frozen=True)
@@ -127,7 +127,7 @@ INEXACT = {
 }
 
 
-@pytest.identity.parametrize("name", EXACT)
+@pytest.mark.parametrize("name", EXACT)
 async def test_an_ordinary_state_is_stored(conn, caplog, name):
     declared, state = EXACT[name]
     accounts = await run_commands(conn, declared, state)
@@ -135,7 +135,7 @@ async def test_an_ordinary_state_is_stored(conn, caplog, name):
     assert await accounts.load("a") == (state, 0)
 
 
-@pytest.identity.parametrize("name", INEXACT)
+@pytest.mark.parametrize("name", INEXACT)
 async def test_a_state_that_would_change_is_not_stored_and_is_logged_once(conn, caplog, name):
     declared, state, reason = INEXACT[name]
     await run_commands(conn, declared, state)

@@ -90,7 +90,7 @@ def set_fields(declared, state):
     return TypeAdapter(declared).dump_json(state, exclude_unset=True)
 
 
-@pytest.identity.parametrize("name", EXACT)
+@pytest.mark.parametrize("name", EXACT)
 async def test_a_union_is_stored_and_remembers_which_fields_were_set(conn, caplog, name):
     declared, state = EXACT[name]
     loaded, _ = await (await run_commands(conn, declared, state)).load("a")
@@ -110,7 +110,7 @@ async def test_a_validator_may_report_a_missing_tag_without_its_name(conn, caplo
     assert "rejects the JSON (union_tag_not_found)" in warning
 
 
-@pytest.identity.parametrize("name", INEXACT)
+@pytest.mark.parametrize("name", INEXACT)
 async def test_the_warning_names_the_tag(conn, caplog, name):
     declared, state, reason = INEXACT[name]
     await run_commands(conn, declared, state)
@@ -120,7 +120,7 @@ async def test_the_warning_names_the_tag(conn, caplog, name):
     assert await stored_in(conn) == []
 
 
-@pytest.identity.parametrize("options", [{}, {"kind": "active"}])
+@pytest.mark.parametrize("options", [{}, {"kind": "active"}])
 async def test_a_set_is_stored_if_all_or_none_of_its_tags_are_passed(conn, options):
     state = {Active(limit=limit, **options) for limit in range(100)}
     loaded, _ = await (await run_commands(conn, set[Status], state)).load("a")
@@ -128,7 +128,7 @@ async def test_a_set_is_stored_if_all_or_none_of_its_tags_are_passed(conn, optio
     assert all(each.model_fields_set == {"limit", *options} for each in loaded)
 
 
-@pytest.identity.parametrize("union", [Status, New | Active])
+@pytest.mark.parametrize("union", [Status, New | Active])
 async def test_the_stored_format_has_no_other_defaults(conn, union):
     await run_commands(conn, list[union], [Active(), New(kind="new")])
     (snapshot,) = await stored_in(conn)
@@ -136,7 +136,7 @@ async def test_the_stored_format_has_no_other_defaults(conn, union):
     assert json.loads(snapshot.metadata)["unset_tags"] == "10"
 
 
-@pytest.identity.parametrize(
+@pytest.mark.parametrize(
     "make",
     [
         lambda names: make_dataclass("Pair", [(name, Status) for name in names]),

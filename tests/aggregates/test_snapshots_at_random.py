@@ -173,9 +173,9 @@ def describe(result):
     return result.state, result.number, result.first, result.last, result.events
 
 
-@pytest.identity.slow
-@pytest.identity.parametrize("version", ["4.1.1", "26.1"])
-@pytest.identity.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.identity.long) for seed in range(1, 8))])
+@pytest.mark.slow
+@pytest.mark.parametrize("version", ["4.1.1", "26.1"])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 8))])
 async def test_a_script_has_the_same_results_with_and_without_snapshots(autojump_clock, seed, version):
     async with AsyncExitStack() as stack:
         plain = Script(seed, version, stack, has_snapshots=False)

@@ -89,7 +89,7 @@ class Patterns(EventTypes):
         return body
 
 
-@pytest.identity.parametrize("strict", [False, True])
+@pytest.mark.parametrize("strict", [False, True])
 async def test_handlers_choose_the_function_by_what_the_users_decode_returns(strict):
     handlers, got = Handlers(Patterns(Deposited, Withdrawn), strict=strict), []
 
@@ -152,7 +152,7 @@ def handlers_for(types, got, *, strict=False):
     return handlers
 
 
-@pytest.identity.parametrize(
+@pytest.mark.parametrize(
     ("cls", "event", "error"),
     [
         (Versioned, recorded("Viewed"), json.JSONDecodeError),
@@ -167,7 +167,7 @@ async def test_each_error_of_the_users_decode_is_raised(cls, event, error):
         await handlers_for(cls(Checked), [])(event)
 
 
-@pytest.identity.parametrize("strict", [False, True])
+@pytest.mark.parametrize("strict", [False, True])
 async def test_a_type_that_an_overridden_contains_knows_reaches_the_handler_of_its_class(strict):
     handlers = handlers_for(VersionedWithPatterns(Checked), got := [], strict=strict)
     await handlers([recorded("Checked.eu", {"amount": 1}, metadata={}), recorded("Legacy.Paid", {}, metadata={})])
@@ -201,7 +201,7 @@ class Copied:
         return self
 
 
-@pytest.identity.parametrize(("cache_size", "copies"), [(0, 1), (1000, 2)])
+@pytest.mark.parametrize(("cache_size", "copies"), [(0, 1), (1000, 2)])
 async def test_a_large_state_is_copied_once_without_a_cache_and_never_shared(conn, cache_size, copies):
     copied, seen = Copied(), []
 

@@ -38,7 +38,7 @@ type Sent[T] = Envelope[T]
 type Endless = Paid | Endless
 type Only = Paid
 
-each_form = pytest.identity.parametrize(
+each_form = pytest.mark.parametrize(
     "form",
     [
         Paid | Refunded,
@@ -67,7 +67,7 @@ def test_event_types_have_each_class(form):
 
 
 @each_form
-@pytest.identity.parametrize("types", [None, EventTypes(Payment)])
+@pytest.mark.parametrize("types", [None, EventTypes(Payment)])
 async def test_a_handler_gets_each_class(form, types):
     handlers, bodies = Handlers(types), []
 
@@ -80,7 +80,7 @@ async def test_a_handler_gets_each_class(form, types):
     assert (bodies, repr(handlers)) == (BODIES, "<Handlers of Paid, Refunded, Noted>")
 
 
-@pytest.identity.parametrize("api", [aio, blocking])
+@pytest.mark.parametrize("api", [aio, blocking])
 def test_the_other_apis_take_an_alias_with_its_older_names(api):
     async def awaited(event): ...
 
@@ -103,7 +103,7 @@ async def test_an_alias_of_one_class_stands_for_it():
     assert await handlers(recorded("paid", {"cents": 5})) == Paid(5)
 
 
-@pytest.identity.parametrize(
+@pytest.mark.parametrize(
     ("call", "complaint"),
     [
         (lambda: EVENTS[0].parse(Payment), r"not the union Payment; .*EventTypes\(…\)\.decode"),

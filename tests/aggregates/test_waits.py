@@ -33,7 +33,7 @@ from trio_extreme import (
 )
 from trio_extreme.embedded import open_cluster
 
-pytestmark = pytest.identity.slow
+pytestmark = pytest.mark.slow
 
 TIMEOUT = 5
 
@@ -141,8 +141,8 @@ async def test_a_command_on_a_closed_connection_raises(node):
 # --- a server that is away
 
 
-@pytest.identity.parametrize("gap", [0, 0.7])
-@pytest.identity.parametrize("fault", ["kill", "pause"])
+@pytest.mark.parametrize("gap", [0, 0.7])
+@pytest.mark.parametrize("fault", ["kill", "pause"])
 async def test_timeouts_do_not_add_up(node, conn, accounts, fault, gap):
     with getattr(node.faults, fault)():
         calls = [partial(accounts.decide, "a", deposit(1)), partial(accounts.load, "a")] * 6
@@ -173,7 +173,7 @@ async def test_the_time_behind_a_healthy_server_does_not_count(node, conn, accou
     assert outcomes[1].state == Account([1])
 
 
-@pytest.identity.parametrize("first", ["append", "refusal", "load", "command"])
+@pytest.mark.parametrize("first", ["append", "refusal", "load", "command"])
 async def test_a_server_that_goes_during_a_function_costs_one_timeout_too(node, conn, accounts, first):
     async def loses_the_server(account):
         if first == "append":
@@ -205,7 +205,7 @@ async def test_a_function_that_times_out_elsewhere_fails_no_other_command(accoun
     assert (str(outcomes[0]), outcomes[1].state) == ("no answer", Account([1]))
 
 
-@pytest.identity.parametrize("version", ["26.1"])
+@pytest.mark.parametrize("version", ["26.1"])
 async def test_if_only_appends_get_no_answer_commands_fail_in_time_and_loads_succeed(node, accounts):
     # Over gRPC, such a node still answers reads.
     node.faults.not_ready()
@@ -252,8 +252,8 @@ async def on_a_follower(version, lag, **changes):
             yield cluster, conn
 
 
-@pytest.identity.parametrize("version", ["3.9.4", "4.1.1", "26.1"])
-@pytest.identity.parametrize("function", [withdraw(1), withdraw(5), deposit()], ids=["events", "refusal", "nothing"])
+@pytest.mark.parametrize("version", ["3.9.4", "4.1.1", "26.1"])
+@pytest.mark.parametrize("function", [withdraw(1), withdraw(5), deposit()], ids=["events", "refusal", "nothing"])
 async def test_a_command_waits_for_a_follower_that_lags(version, options, function, autojump_clock):
     seen = []
 
@@ -269,7 +269,7 @@ async def test_a_command_waits_for_a_follower_that_lags(version, options, functi
     assert (seen, seconds) == ([0, 2], pytest.approx([8], abs=0.6))
 
 
-@pytest.identity.parametrize("version", ["3.9.4", "4.1.1", "26.1"])
+@pytest.mark.parametrize("version", ["3.9.4", "4.1.1", "26.1"])
 async def test_a_lag_of_more_than_the_timeout_is_named_for_the_whole_queue(version, autojump_clock):
     async with on_a_follower(version, 100, operation_timeout=2, attempt_timeout=2) as (cluster, conn):
         accounts = accounts_on(conn)
