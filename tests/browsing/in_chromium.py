@@ -25,6 +25,7 @@ from trio_extreme import (
     Acl,
     DeadLetter,
     DefaultAcl,
+    NakAction,
     NewEvent,
     PersistentSettings,
     Retry,
@@ -191,7 +192,7 @@ def test_an_event_has_labels_and_links_only_to_its_neighbours(page, server):
     expect(page.locator(".steps a")).to_have_text(["later →"])
     page.get_by_role("link", name="later").click()
     expect(page.locator(".steps a")).to_have_text(["← earlier"])
-    expect(page.locator("h3")).to_have_text(["Data", "Metadata"])
+    expect(page.locator("h3")).to_have_text(["Metadata", "Data"])
 
 
 @pytest.mark.parametrize("width", [375, 1280])
@@ -897,8 +898,191 @@ def test_protobuf_is_shown_as_labelled_hexadecimal(page, shown):
     node.append("$$people", NewEvent("$metadata", b"\x08\x03"))
     for view in ("event?name=people&number=0", "stream?name=people"):
         page.goto(f"{address}#/{view}")
-        expect(page.locator("h3")).to_have_text(["Data (hexadecimal)", "Metadata (hexadecimal)"])
-        expect(page.locator("pre")).to_have_text(["08011204 50657261", "0802"])
+        expect(page.locator("h3")).to_have_text(["Metadata (hexadecimal)", "Data (hexadecimal)"])
+        expect(page.locator("pre")).to_have_text(["0802", "08011204 50657261"])
     page.get_by_role("link", name="Metadata and rights").click()
     expect(page.locator("h2").last).to_have_text("As stored (hexadecimal)")
     expect(page.locator("pre")).to_have_text("0803")
+
+
+def test_a_search_lists_the_stream_with_that_name_first(page):
+    async def write(conn):
+        for number in (1, 4, 11, *range(1000, 1250)):
+            await conn.append(f"order-{number}", PLACED())
+        await conn.append("order-11", PLACED())
+        await conn.append("order-1000", PLACED())
+
+    with running(version="5.0.11", projections=True) as node, browsing(node.admin_url) as address:
+        node.append("order-10", PLACED())
+        node.delete("order-10", hard=True)
+        node.call(write)
+        page.goto(address)
+        for typed in ("order-4 ", "$ce-order", "order-10", "order-1"):
+            enter(page, "part of a name", typed)
+            expect(page.locator(".name").first).to_have_text(typed.strip())
+        node.append("order-12", PLACED())
+        expect(page.locator(".name").nth(1)).to_have_text("order-12")
+        page.get_by_role("button", name="Older").click()
+        expect(page.locator(".name")).to_have_count(254)
+        expect(page.locator(".streams li").first).to_contain_text(re.compile("order-1order-.1 eventPlaced"))
+
+
+def test_text_in_a_filter_counts_after_tab_and_loses_no_click(page, shown):
+    node, address = shown
+    node.append("people", NewEvent("Born"), NewEvent.json("Moved", {"to": "Novi Sad"}))
+    node.append("pets", NewEvent("Born"))
+    page.goto(f"{address}#/log")
+    page.get_by_label("part of a type").fill("born")
+    page.keyboard.press("Tab")
+    expect(page.locator("summary .type")).to_have_text(["Born", "Born"])
+    page.keyboard.type("people")
+    page.get_by_role("button", name="Unfold all").click()
+    expect(page).to_have_url(re.compile("type=born&name=people$"))
+    expect(page.locator("details[open] .type")).to_have_text(["Born"])
+    page.get_by_role("button", name="Unfold all").click()
+
+    page.goto(f"{address}#/stream?name=people")
+    page.get_by_label("part of a type").fill("mov")
+    # A person holds the button down for long enough that the page could be drawn again.
+    page.get_by_text("Moved").click(delay=200)
+    expect(page.get_by_text("Novi Sad")).to_be_visible()
+    page.keyboard.press("Enter")
+    expect(page.locator("summary .type")).to_have_text(["Moved"])
+    page.get_by_role("link", name="Streams").click()
+    page.get_by_label("part of a name").fill("pe")
+    page.get_by_role("link", name="pets").click(delay=200)
+    expect(page.locator("h1")).to_have_text("pets")
+    expect(page).to_have_url(re.compile(r"stream\?name=pets$"))
+
+
+# --- the reader's place
+
+
+@pytest.mark.parametrize("view", ["stream?name=people", "log"])
+def test_back_leads_to_the_same_rows(page, shown, view):
+    node, address = shown
+    node.append("people", *born(1000))
+    page.goto(f"{address}#/{view}")
+    enter(page, "part of a type", "born")
+    for count in (100, 150):
+        page.get_by_role("button", name="Older").click()
+        expect(page.locator("summary")).to_have_count(count)
+    opened = page.get_by_role("link", name="#880", exact=True)
+    opened.click()
+    expect(page.locator("h1")).to_be_in_viewport()
+    expect(page.locator("h1")).to_have_text("Born")
+    node.append("people", *born(1))
+    page.go_back()
+    expect(page.locator("summary")).to_have_count(151)
+    expect(opened).to_be_in_viewport()
+    page.get_by_role("button", name="Older").click()
+    expect(page.locator("summary")).to_have_count(201)
+    assert listed_numbers(page) == list(range(1000, 799, -1))
+    page.get_by_role("link", name="All events").click()
+    expect(page.locator("summary")).to_have_count(50)
+
+
+@pytest.mark.parametrize("max_count", [None, 60])
+def test_an_unfolded_row_stays_on_the_screen_while_the_stream_is_written(page, shown, max_count):
+    node, address = shown
+    node.call(lambda conn: conn.set_metadata("people", StreamMetadata(max_count=max_count)))
+    node.append("people", *born(55), NewEvent.json("Moved", {"to": "Novi Sad"}), *born(4))
+    page.goto(f"{address}#/stream?name=people")
+    page.get_by_text("Moved").click()
+    node.append("people", *born(58))
+    expect(page.locator("summary").first).to_contain_text("#117")
+    expect(page.get_by_text("Novi Sad")).to_be_in_viewport()
+    node.append("people", *born(600))
+    if max_count is None:
+        expect(page.locator("summary").first).to_contain_text("#717", timeout=30_000)
+        node.append("people", *born(1500))
+    expect(page.get_by_text("New events are not shown")).to_be_in_viewport(timeout=30_000)
+    expect(page.get_by_text("Novi Sad")).to_be_in_viewport()
+    page.get_by_role("button", name="Show the newest").click()
+    expect(page.get_by_text("Novi Sad")).to_have_count(0)
+
+
+# --- the page of an event
+
+
+@pytest.mark.parametrize("projections", [False, True])
+def test_an_event_links_to_its_cause_or_says_why_not(page, projections):
+    cause = PLACED(metadata={"$correlationId": "c-1"})
+    caused = {"$causationId": str(cause.id)}
+    expected = [
+        (caused | {"$correlationId": "c-1"}, "order-1 #0 (Placed)"),
+        (caused | {"$correlationId": "c-2"}, "order-1 #0 (Placed)"),
+        ({"$causationId": str(PLACED().id)}, "no event in the log has this id"),
+        ({"$causationId": MARKUP}, f"{MARKUP} was not found: it is no event id"),
+        ({"$causedBy": str(cause.id)}, "order-1 #0 (Placed)"),
+        ({"$causationId": str(cause.id).upper()}, "order-1 #0 (Placed)"),
+    ]
+    with running(version="5.0.11", projections=projections) as node, browsing(node.admin_url) as address:
+        node.append("order-1", cause)
+        node.append("siblings", *(PLACED(metadata=expected[0][0]) for _ in range(700)))
+        node.append("effects", *(PLACED(metadata=metadata) for metadata, _ in expected))
+        for number, (_, text) in enumerate(expected):
+            page.goto("about:blank")
+            page.goto(f"{address}#/event?name=effects&number={number}")
+            expect(page.locator(".cause")).to_contain_text(text, timeout=20_000)
+        page.locator(".cause a").click()
+        expect(page).to_have_url(re.compile("name=order-1&number=0"))
+
+
+def test_a_user_who_may_not_read_all_finds_only_causes_with_the_same_correlation(page):
+    cause = PLACED(metadata={"$correlationId": "c-1"})
+    effects = [PLACED(metadata={"$correlationId": each, "$causationId": str(cause.id)}) for each in ("c-1", "c-2")]
+    with (
+        running(version="5.0.11", projections=True) as node,
+        browsing(f"eventstore://kate:secret@{node.address}?http_port={node.http_port}") as address,
+    ):
+        node.call(lambda conn: conn.set_metadata("$bc-c-1", StreamMetadata(acl=Acl(read="kate"))))
+        node.append("order-1", cause, *effects)
+        for number, text in (2, "was not found: you may not read $all"), (1, "order-1 #0"):
+            page.goto(f"{address}#/event?name=order-1&number={number}")
+            expect(page.locator(".cause")).to_contain_text(text)
+
+
+def test_a_group_on_4_1_1_leads_to_the_reasons_of_its_parked_events(page):
+    async def park(conn):
+        await conn.append("people", born(2))
+        await conn.create_persistent("people", "mailers", PersistentSettings(start_from=0))
+        async with conn.subscribe_persistent("people", "mailers") as events:
+            for _ in range(2):
+                await events.nak(await anext(events), action=NakAction.PARK, message=MARKUP)
+
+    with running(version="4.1.1") as node, browsing(node.admin_url) as address:
+        node.call(park)
+        page.goto(f"{address}#/groups")
+        page.get_by_role("link", name="2", exact=True).click()
+        page.get_by_role("link", name="#1").click()
+        expect(page.locator("dd em")).to_have_text(f"Client explicitly NAK'ed message. {MARKUP}")
+
+
+def test_long_data_is_folded_below_the_metadata_and_unfolds_in_blocks(page, shown):
+    node, address = shown
+    data = {"lines": [{"n": number} for number in range(80_000)], "last": MARKUP}
+    node.append("files", NewEvent.json("Saved", data, metadata={"by": "anna"}))
+    page.goto(f"{address}#/event?name=files&number=0")
+    expect(page.locator("pre")).to_have_text(['{ "by": "anna" }'])
+    page.get_by_role("button", name=re.compile("Unfold [0-9,]+ characters")).click()
+    assert page.locator("pre.data").text_content() == json.dumps(data, indent=2)
+    assert not page.locator("pre.data span").last.evaluate(
+        """(block) => block.appendChild(document.createElement("i")).checkVisibility({contentVisibilityAuto: true})"""
+    )
+
+
+def test_escaped_letters_are_shown_as_letters(page, shown):
+    node, address = shown
+    # Without their escapes, these would be invisible or would change the JSON.
+    kept = r"\\u0416 \u0022 \u005c \u000a \u202e \u00a0 \ud83d \n"
+    stored = rf'{{"\u0416": "\u0416 \uD83D\uDE00 \u003cb\u003e {kept}"'
+    small, large = f"{stored}}}".encode(), f'{stored}, "rest": "{"a, " * 30_000}"}}'.encode()
+    node.append("people", NewEvent("Born", small, small, is_json=True), NewEvent("Born", large, is_json=True))
+    shown = f'{{ "Ж": "Ж 😀 <b> {kept}"'
+    page.goto(f"{address}#/event?name=people&number=0")
+    expect(page.locator("pre")).to_have_text([f"{shown} }}"] * 2)
+    page.goto(f"{address}#/stream?name=people")
+    page.locator("summary time").first.click()
+    page.get_by_role("button", name="characters").click()
+    expect(page.locator("pre").first).to_contain_text(f'{shown}, "rest": "a, a, a')

@@ -5,7 +5,7 @@ import trio
 
 from tests.support.grpc_nodes import open_over_grpc
 from tests.support.other_clients import create_as_other_clients
-from tests.support.page_views import LOCAL, numbers, view
+from tests.support.page_views import KATE, LOCAL, numbers, open_page, view
 from trio_extreme import ALL, START, Filter, NakAction, NewEvent, PersistentSettings, open_admin
 from trio_extreme.browsing import make_page, serve_page
 from trio_extreme.embedded import open_node
@@ -171,6 +171,19 @@ async def test_a_group_on_all_is_shown_with_its_parked_events(autojump_clock):
         assert (group["stream"], group["group"], group["behind"], group["parked"]) == (ALL, "billing", None, 1)
         parked = await view(page, "stream?name=$persistentsubscription-$all::billing-parked")
         assert [event["stream"] for event in parked["events"]] == ["order-1"]
+
+
+@pytest.mark.parametrize(
+    ("version", "user", "parked"), [("4.1.1", {}, 1), ("4.1.1", KATE, None), ("23.10", {}, 1), ("23.10", KATE, 1)]
+)
+async def test_parked_events_are_counted_if_the_user_or_the_server_can(version, user, parked, autojump_clock):
+    async with open_page(version, projections=False, **user) as (_, conn, _, page):
+        await conn.append("people", NewEvent("Born"))
+        await conn.create_persistent("people", "mailers", PersistentSettings(start_from=0))
+        async with conn.subscribe_persistent("people", "mailers") as events:
+            await events.nak(await anext(events), action=NakAction.PARK)
+        await trio.sleep(1)
+        assert (await view(page, "backlog?stream=people&group=mailers"))["parked"] == parked
 
 
 @pytest.mark.parametrize(

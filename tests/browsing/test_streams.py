@@ -181,3 +181,24 @@ async def test_only_printable_bytes_are_shown_as_text(event, shown, is_hex):
         await conn.append("a", event)
         (listed,) = (await view(page, "stream?name=a"))["events"]
         assert (listed["data"], listed["isDataHex"]) == (shown, is_hex)
+
+
+@every_server
+async def test_a_stream_is_found_by_its_name_however_old_it_is(version, grpc, monkeypatch):
+    monkeypatch.setattr("trio_extreme.browsing.views._STREAMS", 1)
+    async with open_page(version, grpc=grpc, projections=False) as (_, conn, _, page):
+        await write_and_remove(conn)
+        for name in ("whole", "soft", "hard", "emptied", "$$cut", "never", "$all", "$idx-all", "$$"):
+            await conn.append(f"not-{name}", new_events(1))
+            found = [one["stream"] for one in (await view(page, f"streams?name={name}"))["streams"]]
+            assert (name in found) == (name in ("whole", "soft", "hard", "emptied", "$$cut")), name
+
+
+@every_server
+async def test_an_event_is_found_by_its_id(version, grpc):
+    async with open_page(version, grpc=grpc, projections=False) as (_, conn, _, page):
+        *written, unwritten = new_events(4)
+        await conn.append("a", written)
+        assert (await view(page, f"find?id={written[1].id}"))["event"]["number"] == "1"
+        answer = await view(page, f"find?id={unwritten.id}")
+        assert (answer["event"], answer["next"]) == (None, None)

@@ -1,11 +1,14 @@
-"""Counts the events that wait for a group. Servers report only those in its buffer.
+"""Counts the events that wait for a group, and those that it has parked.
 
-A group that is live has them all there. For one that is behind, `last_known` is no help: it jumps to each event that is
-appended, however far back the group reads. So the count starts at its checkpoint.
+Servers report only the waiting events in a group's buffer. A group that is live has them all there. For one that is
+behind, `last_known` is no help: it jumps to each event that is appended, however far back the group reads. So the count
+starts at its checkpoint.
 """
 
 from typing import Literal, NamedTuple
 
+from trio_extreme.client.connection import Connection
+from trio_extreme.errors import AccessDenied, StreamDeleted
 from trio_extreme.model.groups import GroupDetails
 from trio_extreme.model.values import ALL, START
 
@@ -35,6 +38,25 @@ def count_backlog(details: GroupDetails, last: int | None) -> Backlog:
         unread = max(0, last - summary.last_known) if isinstance(summary.last_known, int) else 0
         return Backlog(details.waiting + unread, "at least")
     return Backlog(max(details.waiting, last + 1 - first - summary.in_flight - details.retrying), "at most")
+
+
+async def count_parked(conn: Connection, details: GroupDetails) -> int:
+    """Count a group's parked events in their stream. If the user may not read that, the server's number counts.
+
+    That number is 0 if the group had no checkpoint when the server loaded it, even if it has one now. So this raises
+    `AccessDenied` rather than return that 0.
+    """
+    name = f"$persistentsubscription-{details.summary.stream}::{details.summary.group}-parked"
+    try:
+        first = [event async for event in conn.read_stream(name, count=1, missing_ok=True, resolve_links=False)]
+        last = await conn.last_number(name)
+    except StreamDeleted:
+        return 0
+    except AccessDenied:
+        if not details.parked:
+            raise
+        return details.parked
+    return last + 1 - first[0].number if first and last is not None else 0
 
 
 def _is_live(details: GroupDetails) -> bool:

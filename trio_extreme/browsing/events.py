@@ -24,7 +24,8 @@ def describe(event: Event, most: int | None = _SHOWN_DATA) -> dict[str, Any]:
         "resolved": event.resolved,
         "link": link and _describe_record(link, most),
         "correlation": find_id(event, "correlationId"),
-        "cause": find_id(event, "causationId"),
+        # Projections name the cause of the events that they emit in `$causedBy`.
+        "cause": find_id(event, "causationId") or find_id(event, "causedBy"),
     }
 
 
@@ -40,6 +41,7 @@ def _describe_record(event: RecordedEvent, most: int | None) -> dict[str, Any]:
         "size": len(event.data),
         "data": data,
         "metadata": metadata,
+        "isJson": event.is_json,
         "isDataHex": is_data_hex,
         "isMetadataHex": is_metadata_hex,
         "isDataCut": most is not None and len(event.data) > most,
@@ -62,7 +64,7 @@ def as_text(data: bytes, most: int | None = None, *, is_json: bool) -> tuple[str
 
 
 def find_id(event: RecordedEvent, name: str) -> str | None:
-    """Return the metadata's `$correlationId` or `$causationId` as text, or None. `name` is the key without its `$`."""
+    """Return an id in the metadata, such as `$correlationId`, as text, or None. `name` is the key without its `$`."""
     # A search asks this of every event of the log, and most have no such key.
     if name.encode() not in event.metadata:
         return None

@@ -6,11 +6,19 @@ from typing import Any
 
 import trio
 
+from trio_extreme.browsing.events import describe
 from trio_extreme.browsing.metadata import marks_soft_delete
 from trio_extreme.client.connection import Connection
-from trio_extreme.errors import AccessDenied, InvalidArgument, StreamDeleted, StreamNotFound, projection_of
+from trio_extreme.errors import (
+    AccessDenied,
+    EventNotFound,
+    InvalidArgument,
+    StreamDeleted,
+    StreamNotFound,
+    projection_of,
+)
 from trio_extreme.model.metadata import is_metastream
-from trio_extreme.model.values import MAX_NUMBER
+from trio_extreme.model.values import END, MAX_NUMBER
 
 _TARGET = re.compile(r"([0-9]{1,19})@(.+)", re.DOTALL)
 _TIME_FOR_OLDEST = 2.0
@@ -30,6 +38,21 @@ async def measure(connection: Connection, stream: str) -> dict[str, Any]:
     if last is None:
         return {"deleted": "soft"} if await _is_soft_deleted(connection, stream) else {"count": "0", "isExact": True}
     return {"count": str(max(0, last + 1 - (oldest or 0))), "isExact": oldest is not None}
+
+
+async def look_up(connection: Connection, stream: str) -> dict[str, Any] | None:
+    """Return the last event of a stream without its data, or only the `stream` if it has no events left.
+
+    Returns None if the stream has never existed, or if this user may not read it.
+    """
+    with suppress(AccessDenied, InvalidArgument):
+        try:
+            return describe(await connection.read_event(stream, END, resolve_links=False), 0)
+        except StreamDeleted, EventNotFound:
+            return {"stream": stream}
+        except StreamNotFound:
+            return {"stream": stream} if await _is_soft_deleted(connection, stream) else None
+    return None
 
 
 async def find_oldest(connection: Connection, stream: str, start: int) -> int | None:

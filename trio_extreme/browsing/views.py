@@ -21,12 +21,19 @@ from typing import Any
 import trio
 
 from trio_extreme.admin.admin import Admin
-from trio_extreme.admin.backlog import count_backlog, needs_last_number
+from trio_extreme.admin.backlog import count_backlog, count_parked, needs_last_number
 from trio_extreme.browsing import events, listeners, metadata, projections, streams
 from trio_extreme.browsing.queries import optional_number, parse_number, required
 from trio_extreme.checkpoints.sql.store import SqlCheckpoints
 from trio_extreme.client.connection import Connection
-from trio_extreme.errors import AccessDenied, ConnectionClosed, EventNotFound, StreamDeleted, StreamNotFound
+from trio_extreme.errors import (
+    AccessDenied,
+    ConnectionClosed,
+    EventNotFound,
+    InvalidArgument,
+    StreamDeleted,
+    StreamNotFound,
+)
 from trio_extreme.model.events import LINK_TYPE, Event
 from trio_extreme.model.notices import Connected
 from trio_extreme.model.values import ALL, END, MAX_NUMBER, Position
@@ -58,8 +65,12 @@ class Views:
         raise ConnectionClosed("the connection to the server has ended")
 
     async def streams(self, query: Mapping[str, str]) -> dict[str, Any]:
-        """Return the streams that were written last, with their last event. `name` is a part of their names."""
-        part, with_system = query.get("name", "").casefold(), "system" in query
+        """Return the streams that were written last, with their last event. `name` is a part of their names.
+
+        The first answer also has the stream with exactly that name, however long ago it was written.
+        """
+        name = query.get("name", "")
+        part, with_system = name.casefold(), _wants_system(query)
         found: dict[str, Event] = {}
 
         def visit(event: Event) -> bool:
@@ -70,7 +81,11 @@ class Views:
             return len(found) < _STREAMS
 
         answer = await self._search(query, visit)
-        return {"streams": [events.describe(event, 0) for event in found.values()], **answer}
+        listed = [events.describe(event, 0) for event in found.values()]
+        is_first_answer = not (query.get("before") or query.get("until"))
+        if name and name not in found and is_first_answer and (named := await streams.look_up(self._connection, name)):
+            listed.append(named)
+        return {"streams": listed, **answer}
 
     async def size(self, query: Mapping[str, str]) -> dict[str, Any]:
         """Return how many events the stream `name` has, or how it was deleted."""
@@ -82,7 +97,7 @@ class Views:
         An event without a correlation id gives its own id to those that it causes. The search ends at that event.
         """
         stream, kind = query.get("name", "").casefold(), query.get("type", "").casefold()
-        correlation, with_system = query.get("correlation", ""), "system" in query
+        correlation, with_system = query.get("correlation", ""), _wants_system(query)
         found: list[dict[str, Any]] = []
         root, has_root = events.id_bytes(correlation), False
 
@@ -100,6 +115,20 @@ class Views:
 
         answer = await self._search(query, visit)
         return {"events": found, **answer, "next": None if has_root else answer["next"]}
+
+    async def find(self, query: Mapping[str, str]) -> dict[str, Any]:
+        """Search the log for the `event` with an `id`. Raises `InvalidArgument` if that is no event id."""
+        wanted, found = events.id_bytes(required(query, "id")), None
+        if wanted is None:
+            raise InvalidArgument("it is no event id, because it is not a UUID")
+
+        def visit(event: Event) -> bool:
+            nonlocal found
+            found = events.describe(event, 0) if event.id_bytes == wanted else None
+            return found is None
+
+        answer = await self._search(query, visit)
+        return {"event": found, **answer}
 
     async def rates(self, query: Mapping[str, str]) -> dict[str, Any]:
         """Count events by minute and type, back to the minute `since`."""
@@ -192,16 +221,18 @@ class Views:
     async def backlog(self, query: Mapping[str, str]) -> dict[str, Any]:
         """Return how many events the `group` of a `stream` has parked, and by how many it is `behind`.
 
-        `behind` is None in `$all`, where events have no numbers.
+        `behind` is None in `$all`, where events have no numbers. `parked` is None if this user may not count them.
         """
         details = await self._admin.group(required(query, "stream"), required(query, "group"))
-        summary, last = details.summary, None
+        summary, last, parked = details.summary, None, None
+        with suppress(AccessDenied):
+            parked = await count_parked(self._connection, details)
         if needs_last_number(details):
             with suppress(AccessDenied, StreamDeleted):
                 last = await self._connection.last_number(summary.stream)
         waiting, bound = count_backlog(details, last)
         behind = None if summary.stream == ALL else waiting + details.retrying + summary.in_flight
-        return {"behind": behind, "bound": bound, "parked": details.parked}
+        return {"behind": behind, "bound": bound, "parked": parked}
 
     async def listeners(self, _: Mapping[str, str]) -> dict[str, Any]:
         """Return the listeners of the store, and their failed events."""
@@ -277,6 +308,10 @@ async def _walk(
         if not is_first_page and trio.current_time() > deadline:
             return _Walk(first, page[-1].checkpoint)
     return _Walk(first, is_stale=until is not None)
+
+
+def _wants_system(query: Mapping[str, str]) -> bool:
+    return "system" in query or any(query.get(key, "").startswith("$") for key in ("name", "type"))
 
 
 def _is_system(event: Event) -> bool:

@@ -1,7 +1,7 @@
-// Everything about one event, and the others of its correlation.
-import { showContent } from "./events.js";
+// Everything about one event, its cause, and the others of its correlation.
+import { showContent, whyParked } from "./events.js";
 import { shareSearched } from "./feed.js";
-import { address, ask, colour, facts, load, make, note, say, sleep, time } from "./tools.js";
+import { address, ask, colour, facts, linkToEvent, load, make, note, say, sleep, time } from "./tools.js";
 
 const STEP = 28;
 const INDENT = 18;
@@ -21,10 +21,11 @@ export async function showEvent(main, query, signal) {
   if (event.link) {
     const { number } = event.link;
     values["Linked from"] = make("a", { href: address("stream", { name, number }) }, `${name} #${number}`);
-    values.Event = event.resolved
-      ? make("a", { href: address("event", { name: event.stream, number: event.number }) }, `${event.stream} #${event.number}`)
-      : make("em", {}, event.reason);
+    values.Event = event.resolved ? linkToEvent(event) : make("em", {}, event.reason);
   }
+  if (whyParked(event)) values.Reason = make("em", {}, whyParked(event));
+  const cause = make("span", { class: "cause" });
+  if (event.cause) values["Caused by"] = cause;
   main.replaceChildren(
     make("h1", { class: "type", "--colour": colour(event.type) }, event.type),
     make("p", { class: "steps" },
@@ -32,8 +33,31 @@ export async function showEvent(main, query, signal) {
       event.later && make("a", { href: address("event", { name, number: event.later }) }, "later →")),
     facts(values),
     showContent(event));
+  const found = new Map([[event.id, event]]);
   // An event without a correlation id gives its own id to the events that it causes.
-  await showCorrelated(main, event, event.correlation ?? event.id, signal);
+  const correlating = showCorrelated(main, event, event.correlation ?? event.id, found, signal);
+  if (event.cause) await showCause(cause, event.cause, found, correlating, signal);
+}
+
+/** Link to the event with an id, or say why there is none. It may be among those that `correlating` adds to `found`. */
+async function showCause(place, id, found, correlating, signal) {
+  const progress = make("progress", { max: 1, "aria-label": "searched for the cause" });
+  place.append(id, progress);
+  let answer = { next: "" };
+  let first;
+  while (answer.next !== null && !answer.event && !answer.error && !found.has(id.toLowerCase())) {
+    answer = await ask("find", { id, before: answer.next }, signal);
+    first ??= answer.first;
+    progress.value = shareSearched(first, answer);
+  }
+  // A user who may not read $all may be allowed to read the links of the correlation.
+  if (answer.cause === "denial") await correlating;
+  const event = answer.event ?? found.get(id.toLowerCase());
+  const why = answer.cause === "denial"
+    ? "you may not read $all, which the search needs"
+    : answer.error ?? "no event in the log has this id. It may name a command, or an event that was scavenged";
+  if (event) place.replaceChildren(linkToEvent(event), ` (${event.type})`);
+  else place.replaceChildren(`${id} `, make("em", {}, `was not found: ${why}`));
 }
 
 /** Return an event as soon as it can be read, and show the reason until then. Returns null if the view is left. */
@@ -51,7 +75,7 @@ async function waitForEvent(main, name, number, signal) {
   return null;
 }
 
-async function showCorrelated(main, event, correlation, signal) {
+async function showCorrelated(main, event, correlation, found, signal) {
   const progress = make("progress", { max: 1, "aria-label": "searched" });
   const place = make("div", { class: "causes" });
   const gap = note();
@@ -60,7 +84,6 @@ async function showCorrelated(main, event, correlation, signal) {
   const isGuess = event.correlation === null;
   const section = make("div", { hidden: isGuess }, make("h2", {}, "Correlated events"), gap, place, progress);
   main.append(section);
-  const found = new Map([[event.id, event]]);
 
   /** Add the events of a view, and return false if another view must be searched instead. */
   async function search(view, wanted) {

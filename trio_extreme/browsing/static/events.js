@@ -1,6 +1,6 @@
 // The events of a stream, or of all.
 import { follow, openInstead } from "./feed.js";
-import { address, colour, filters, layOut, make, time } from "./tools.js";
+import { address, colour, filters, make, showText, time } from "./tools.js";
 
 const UNFOLDED = "unfolded";
 
@@ -21,23 +21,24 @@ function linkToMetadata(name) {
 }
 
 function showEvents(main, view, query, signal, fields) {
-  const list = make("ol", { class: "rows" });
   const pressed = String(UNFOLDED in localStorage);
   const button = make("button", { type: "button", "aria-pressed": pressed, onclick: unfold }, "Unfold all");
-  const form = filters(view, query, fields);
+  const [form, place] = filters(view, query, signal, fields, (...given) => listEvents(view, ...given));
   form.append(button);
-  main.append(form);
+  main.append(form, place);
 
   function unfold() {
     if (UNFOLDED in localStorage) localStorage.removeItem(UNFOLDED);
     else localStorage.setItem(UNFOLDED, "");
     button.setAttribute("aria-pressed", String(UNFOLDED in localStorage));
-    for (const row of list.querySelectorAll("details")) row.open = UNFOLDED in localStorage;
+    for (const row of place.querySelectorAll("details")) row.open = UNFOLDED in localStorage;
   }
+}
 
+function listEvents(view, place, query, signal) {
   const isLog = view === "log";
   const isFiltered = query.get("type") || (isLog && query.get("name"));
-  follow(main, list, view, Object.fromEntries(query), signal, {
+  follow(place, make("ol", { class: "rows" }), view, Object.fromEntries(query), signal, {
     read: (answer) => answer.events.map((event) => ({ key: event.at, at: event.at, element: describe(event, isLog) })),
     nothing: isFiltered ? "No event matches." : "There are no events yet.",
     explainDenial: isLog ? () => openInstead(query) : undefined,
@@ -46,8 +47,7 @@ function showEvents(main, view, query, signal, fields) {
 
 function describe(event, withStream) {
   const { stream, number } = event.link ?? event;
-  const parked = event.link && parse(event.link.metadata);
-  const reason = [parked?.error, parked?.reason].filter((text) => typeof text === "string" && text !== "").join(": ");
+  const reason = whyParked(event);
   return make("li", {}, make("details", { open: UNFOLDED in localStorage },
     make("summary", {},
       time(event.created),
@@ -59,17 +59,26 @@ function describe(event, withStream) {
     showContent(event)));
 }
 
-/** Return data and metadata, laid out. */
-export function showContent(event) {
-  return make("div", { class: "content" },
-    ...showBytes("Data", event.data || "no data", event.isDataHex),
-    event.isDataCut ? make("p", {}, `This is the beginning of ${event.size.toLocaleString()} bytes; the event's own page has all.`) : null,
-    ...(event.metadata ? showBytes("Metadata", event.metadata, event.isMetadataHex) : []),
-    event.isMetadataCut ? make("p", {}, "This is the beginning of the metadata; the event's own page has all.") : null);
+/** Return the reason that a group or a listener has given in its link to a parked event, or "". */
+export function whyParked({ link }) {
+  const notes = link && parse(link.metadata);
+  return [notes?.error, notes?.reason].filter((text) => typeof text === "string" && text !== "").join(": ");
 }
 
-function showBytes(label, text, isHex) {
-  return [make("h3", {}, isHex ? `${label} (hexadecimal)` : label), make("pre", { class: label.toLowerCase() }, layOut(text))];
+/** Return metadata and data, laid out. The metadata comes first, because the data can be long. */
+export function showContent(event) {
+  return make("div", { class: "content" },
+    ...(event.metadata ? showBytes("Metadata", event.metadata, event.isMetadataHex, event.isJson && event.isMetadataCut) : []),
+    event.isMetadataCut ? make("p", {}, "This is the beginning of the metadata; the event's own page has all.") : null,
+    ...showBytes("Data", event.data || "no data", event.isDataHex, event.isJson && event.isDataCut),
+    event.isDataCut ? make("p", {}, `This is the beginning of ${event.size.toLocaleString()} bytes; the event's own page has all.`) : null);
+}
+
+function showBytes(label, text, isHex, isCutJson) {
+  return [
+    make("h3", {}, isHex ? `${label} (hexadecimal)` : label),
+    showText(text, { class: label.toLowerCase() }, isCutJson && !isHex && /^\s*[{["]/.test(text)),
+  ];
 }
 
 /** Return parsed JSON, or undefined. */

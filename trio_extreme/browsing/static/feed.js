@@ -1,18 +1,22 @@
 // A list with the newest at the top: older rows on request, new ones as they are written.
-import { address, load, make, note, repeat, say } from "./tools.js";
+import { address, isOnScreen, load, make, note, repeat, say } from "./tools.js";
 
 const ENOUGH = 50;
-// A list that stays open drops its oldest rows beyond this, unless the reader has asked for older ones.
+// A list that stays open drops its oldest rows beyond this, unless the reader has asked for older ones, has unfolded
+// one, or has come back to it.
 const MOST = 500;
 // Such a list keeps all rows. So it stops taking new ones after this many, or the browser would run out of memory.
 const MOST_ADDED = 2000;
+// Back and Forward show this many lists as they were left. The keys are the states of the browser's history entries.
+const MOST_LEFT = 10;
+const leftLists = new Map();
 
 /**
  * Fill `list` with what a view finds. `read` turns an answer into items with a `key`, the checkpoint `at` and an
- * `element`; of two items with one key the newer stays. `nothing` is the text for an empty list, and `explainDenial`
- * returns that for a user who may not read it.
+ * `element`; of two items with one key the newer stays. The item with `firstKey` stays at the top. `nothing` is the text
+ * for an empty list, and `explainDenial` returns that for a user who may not read it.
  */
-export async function follow(main, list, view, query, signal, { read, nothing, explainDenial }) {
+export async function follow(place, list, view, query, signal, { read, firstKey, nothing, explainDenial }) {
   const rows = new Map();
   const progress = make("progress", { max: 1, "aria-label": "searched" });
   const reason = note();
@@ -21,7 +25,7 @@ export async function follow(main, list, view, query, signal, { read, nothing, e
   const more = make("button", { onclick: askForOlder, hidden: true }, "Older");
   const empty = note();
   reason.hidden = empty.hidden = true;
-  main.append(progress, reason, list, more, empty, paused);
+  place.append(progress, reason, list, more, empty, paused);
 
   // What the list has: the `newest` event that was searched, the checkpoint at which the `next` older rows begin, and
   // the `room` for new rows if it keeps its old ones. An answer for a range that was replaced meanwhile is dropped.
@@ -36,10 +40,12 @@ export async function follow(main, list, view, query, signal, { read, nothing, e
       rows.get(item.key)?.element.remove();
       rows.set(item.key, item);
       item.element.item = item;
-      fresh.push(item.element);
+      if (item.key === firstKey) list.prepend(item.element);
+      else fresh.push(item.element);
     }
-    if (atTop) list.prepend(...fresh);
-    else list.append(...fresh);
+    if (!atTop) list.append(...fresh);
+    else if (rows.has(firstKey)) list.firstElementChild.after(...fresh);
+    else list.prepend(...fresh);
     return fresh.length;
   }
 
@@ -51,6 +57,18 @@ export async function follow(main, list, view, query, signal, { read, nothing, e
   function clear() {
     rows.clear();
     list.replaceChildren();
+  }
+
+  /** Return the rows that the reader has unfolded one by one. */
+  function findUnfolded() {
+    return [...list.querySelectorAll(".clicked[open]")];
+  }
+
+  function keepUnfolded({ target }) {
+    const row = target.closest("summary")?.parentElement;
+    if (!row || row.open) return;
+    row.classList.add("clicked");
+    range.room ??= MOST_ADDED;
   }
 
   function showEnd() {
@@ -67,6 +85,7 @@ export async function follow(main, list, view, query, signal, { read, nothing, e
     const answer = await load(view, query, signal);
     progress.hidden = true;
     if (answer === null) return;
+    if (findUnfolded().length > 0) return paused.removeAttribute("hidden");
     range = { newest: newestOf(answer), next: answer.next, room: null, isLoading: false };
     paused.hidden = true;
     showReason(answer);
@@ -79,6 +98,7 @@ export async function follow(main, list, view, query, signal, { read, nothing, e
   }
 
   async function showNewest() {
+    for (const row of findUnfolded()) row.open = false;
     await start();
     scrollTo(0, 0);
   }
@@ -126,7 +146,11 @@ export async function follow(main, list, view, query, signal, { read, nothing, e
       if (!answer.next) break;
     }
     const size = rows.size;
+    // Browsers keep rows in place by themselves only if the page is scrolled.
+    const anchor = findUnfolded().find(isOnScreen);
+    const top = anchor?.getBoundingClientRect().top;
     add(items, true);
+    if (anchor) scrollBy(0, anchor.getBoundingClientRect().top - top);
     own.newest = newestOf(head) ?? own.newest;
     if (own.room !== null) own.room -= rows.size - size;
     while (own.room === null && rows.size > MOST) {
@@ -134,7 +158,7 @@ export async function follow(main, list, view, query, signal, { read, nothing, e
       own.next = list.lastElementChild.item.at;
     }
     // Rows may have been added below the `oldest` one meanwhile. They are gone only if it is.
-    const isTruncated = head.oldest && head.oldest !== oldest;
+    const isTruncated = head.oldest && head.oldest !== oldest && findUnfolded().length === 0;
     while (isTruncated && rows.size > 0 && BigInt(list.lastElementChild.item.at) < BigInt(head.oldest)) {
       dropOldest();
       own.next = null;
@@ -143,7 +167,29 @@ export async function follow(main, list, view, query, signal, { read, nothing, e
     showEnd();
   }
 
-  await start();
+  function leave() {
+    if (rows.size === 0) return;
+    leftLists.set(entry, { items: [...list.children].map((row) => row.item), range: { ...range }, top: scrollY });
+    if (leftLists.size > MOST_LEFT) leftLists.delete(leftLists.keys().next().value);
+  }
+
+  function comeBack(left) {
+    range = { ...left.range, room: left.range.room ?? MOST_ADDED };
+    add(left.items, false);
+    showEnd();
+    showOlder(ENOUGH - rows.size);
+    // The caller has yet to put `place` into the page.
+    queueMicrotask(() => scrollTo(0, left.top));
+  }
+
+  if (history.state === null) history.replaceState(crypto.randomUUID(), "");
+  const entry = history.state;
+  const left = leftLists.get(entry);
+  leftLists.delete(entry);
+  signal.addEventListener("abort", leave);
+  list.addEventListener("click", keepUnfolded);
+  if (left) comeBack(left);
+  else await start();
   await repeat(1, signal, async () => {
     if (!range?.newest) await start();
     else if (paused.hidden) await showNewer();

@@ -60,5 +60,7 @@ function showBacklog(row, { error, behind, bound, parked }) {
   if (error) say(cell, "unknown");
   else say(cell, behind === null ? "–" : SIGNS[bound] + behind.toLocaleString());
   cell.title = error ?? "";
-  say(cellOf(row, "Parked").firstChild, parked?.toLocaleString() ?? "show");
+  const link = cellOf(row, "Parked").firstChild;
+  say(link, parked?.toLocaleString() ?? "unknown");
+  link.title = parked === null ? "You may not read the stream of parked events." : error ?? "";
 }

@@ -27,6 +27,7 @@ function show() {
   }
   const main = document.querySelector("main");
   main.replaceChildren();
+  scrollTo(0, 0);
   VIEWS[view](main, new URLSearchParams(query), leaving.signal);
 }
 
@@ -37,6 +38,8 @@ async function nameServer() {
   document.title = `${answer.address} · Event Store`;
 }
 
+// The browser would scroll before a view is drawn. Lists restore their own position (see feed.js).
+history.scrollRestoration = "manual";
 addEventListener("hashchange", show);
 addEventListener("keydown", (event) => {
   const search = document.querySelector("input");

@@ -1,5 +1,5 @@
 // The limits and rights of a stream, and its metadata as it is stored.
-import { address, facts, keepShown, layOut, make, note, table } from "./tools.js";
+import { address, facts, keepShown, make, note, showText, table } from "./tools.js";
 
 const LIMITS = {
   maxCount: ["Max count", (count) => BigInt(count).toLocaleString()],
@@ -33,7 +33,7 @@ function describe({ stored, isStoredHex, problem, defaultsProblem, deleted, limi
     defaultsProblem ? warn(`The default rights in $settings are invalid (${defaultsProblem}). Servers ignore invalid ones.`) : null,
     note("Members of $admins have every right."),
     make("h2", {}, isStoredHex ? "As stored (hexadecimal)" : "As stored"),
-    stored === null ? note("No metadata has been written.") : make("pre", {}, layOut(stored)),
+    stored === null ? note("No metadata has been written.") : showText(stored),
   ];
 }
 

@@ -1,5 +1,5 @@
 // The projections of the server, one of them in full, and the notice of faults that every view has.
-import { address, countEvents, facts, filters, keepShown, layOut, make, note, table } from "./tools.js";
+import { address, countEvents, facts, filters, keepShown, make, note, showText, table } from "./tools.js";
 
 const NAMED_FAULTS = 3;
 const UNITS = ["bytes", "kB", "MB", "GB", "TB"];
@@ -29,11 +29,10 @@ export function showProjections(main, query, signal) {
 
 export function showProjection(main, query, signal) {
   const name = query.get("name") ?? "";
-  const partition = query.get("partition") ?? "";
-  const [summary, state, source] = ["summary", "state", "query"].map((part) => make("div", { class: part }));
+  const [summary, source] = ["summary", "query"].map((part) => make("div", { class: part }));
   main.append(make("h1", {}, name), summary,
     make("h2", {}, "Query"), source,
-    make("h2", {}, "State"), filters("projection", query, { partition: "partition" }), state);
+    make("h2", {}, "State"), ...filters("projection", query, signal, { partition: "partition" }, showState));
 
   // Three requests, because a user may be allowed one and not another, and a state may never be answered.
   keepShown(summary, "projection", { name }, { signal }, describe, (error) => note(`The status cannot be shown: ${error}`));
@@ -42,11 +41,17 @@ export function showProjection(main, query, signal) {
     if (answer.query === null) return [note("The server has stored no query under this name.")];
     return [make("pre", {}, answer.query), note(answer.emit ? "It is allowed to emit events." : "It is not allowed to emit events.")];
   }, (error) => note(`The query cannot be shown: ${error}`));
+}
+
+function showState(place, query, signal) {
+  const name = query.get("name") ?? "";
+  const partition = query.get("partition") ?? "";
+  const state = place.appendChild(make("div", { class: "state" }));
   keepShown(state, "state", { name, partition }, { signal }, (answer) => {
     if (answer.state === null) {
       return [note(partition ? "This partition has no state." : "There is no state. If the query has partitions, enter the name of one.")];
     }
-    return [make("pre", {}, layOut(answer.state)),
+    return [showText(answer.state, {}, answer.cut),
       answer.cut ? note("This is only the beginning; “trio-extreme projection state” prints all of it.") : null];
   }, (error) => note(`The state cannot be shown: ${error}`));
 }

@@ -3,8 +3,11 @@ import { follow, openInstead } from "./feed.js";
 import { address, ask, colour, countEvents, filters, keepFilled, make, say, time } from "./tools.js";
 
 export function showStreams(main, query, signal) {
+  main.append(make("h1", {}, "Streams"), ...filters("streams", query, signal, { name: "part of a name" }, listStreams));
+}
+
+function listStreams(place, query, signal) {
   const list = make("ol", { class: "rows streams" });
-  main.append(make("h1", {}, "Streams"), filters("streams", query, { name: "part of a name" }));
 
   function read(answer) {
     // A stream that is written gets a new row every second, whose size would flicker.
@@ -12,8 +15,9 @@ export function showStreams(main, query, signal) {
     return answer.streams.map((event) => ({ key: event.stream, at: event.at, element: describe(event, sizes.get(event.stream)) }));
   }
 
-  follow(main, list, "streams", Object.fromEntries(query), signal, {
+  follow(place, list, "streams", Object.fromEntries(query), signal, {
     read,
+    firstKey: query.get("name"),
     nothing: query.get("name") ? "No stream has such a name." : "There are no streams yet.",
     explainDenial: () => openInstead(query),
   });
@@ -36,10 +40,11 @@ function describe(event, size = "…") {
   const [category, ...rest] = event.stream.split("-");
   const isPart = rest.length > 0 && category !== "" && !event.stream.startsWith("$");
   return make("li", {},
-    time(event.created),
+    // A stream that was looked up by its name may have no event left.
+    event.created ? time(event.created) : make("time"),
     make("a", { class: "name", href: address("stream", { name: event.stream }) }, event.stream),
     make("span", { class: "category" },
       isPart ? make("a", { href: address("streams", { name: `${category}-` }) }, `${category}-*`) : null),
     make("span", { class: "number" }, size),
-    make("span", { class: "type", "--colour": colour(event.type) }, event.type));
+    event.created ? make("span", { class: "type", "--colour": colour(event.type) }, event.type) : null);
 }

@@ -4,6 +4,8 @@
 const DEEPEST_INDENT = 40;
 // Browsers open six connections to a host, and the other requests of the page must not wait.
 const FILLERS = 3;
+// A longer text is folded, and is drawn only on request.
+const LONGEST_UNFOLDED = 20_000;
 
 /** Make an element: attributes, listeners under "onclick" and the like, and children. */
 export function make(tag, attributes = {}, ...children) {
@@ -22,6 +24,10 @@ export function make(tag, attributes = {}, ...children) {
 export function address(view, query = {}) {
   const given = Object.entries(query).filter(([, value]) => value !== "" && value !== null && value !== undefined);
   return `#/${view}?${new URLSearchParams(given)}`;
+}
+
+export function linkToEvent({ stream, number }) {
+  return make("a", { href: address("event", { name: stream, number }) }, `${stream} #${number}`);
 }
 
 /** Return a remark of the page itself. */
@@ -144,7 +150,7 @@ export function keepFilled(list, { signal, seconds }, fill) {
   for (let worker = 0; worker < FILLERS; worker += 1) repeat(0.2, signal, work);
 }
 
-function isOnScreen(element) {
+export function isOnScreen(element) {
   const { top, bottom } = element.getBoundingClientRect();
   return bottom > 0 && top < innerHeight;
 }
@@ -180,17 +186,41 @@ export function countEvents(count) {
   return `${BigInt(count).toLocaleString()} ${BigInt(count) === 1n ? "event" : "events"}`;
 }
 
-/** Lay out JSON without parsing it, so that every digit stays as it was written. Other text stays as it is. */
-export function layOut(text) {
+/** Return a text, laid out, or a button that unfolds it if it is long. `isCutJson` marks the beginning of JSON. */
+export function showText(text, attributes = {}, isCutJson = false) {
+  function draw() {
+    // Browsers skip the layout of blocks that are off the screen (see style.css). One block would freeze the tab.
+    const blocks = (isCutJson || isJson(text) ? layOut(text) : text).match(/(?:[^\n]*\n|[^\n]+){1,200}/g) ?? [];
+    return make("pre", attributes, ...(blocks.length > 1 ? blocks.map((block) => make("span", {}, block)) : blocks));
+  }
+
+  if (text.length <= LONGEST_UNFOLDED) return draw();
+  return make("button", { onclick: ({ target }) => target.replaceWith(draw()) }, `Unfold ${text.length.toLocaleString()} characters`);
+}
+
+function isJson(text) {
   try {
     JSON.parse(text);
+    return true;
   } catch {
-    return text;
+    return false;
   }
+}
+
+/** Replace the escapes of visible characters in a JSON string, so that it remains JSON with the same value. */
+function showLetters(string) {
+  return string.replace(/\\ud[89ab]\w\w\\ud[c-f]\w\w|\\u\w{4}|\\./gi, (escape) => {
+    const character = isJson(`"${escape}"`) ? JSON.parse(`"${escape}"`) : "";
+    return /^[^\p{C}\p{Z}"\\]$/u.test(character) ? character : escape;
+  });
+}
+
+/** Lay out JSON without parsing it, so that every digit stays as it was written. */
+function layOut(text) {
   let depth = 0;
   const line = () => `\n${"  ".repeat(Math.min(depth, DEEPEST_INDENT))}`;
-  return text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|[{[]\s*[}\]]|\s+|[{}[\],:]/g, (token) => {
-    if (token[0] === '"') return token;
+  return text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"?|[{[]\s*[}\]]|\s+|[{}[\],:]/g, (token) => {
+    if (token[0] === '"') return showLetters(token);
     if (/^\s/.test(token)) return "";
     if (token.length > 1) return token[0] + token.at(-1);
     if (token === ":") return ": ";
@@ -204,18 +234,44 @@ export function layOut(text) {
   });
 }
 
-/** A form whose fields change the address, so that what they choose can be sent to a colleague. */
-export function filters(view, query, fields) {
+/**
+ * Return a form, and the place that `fill(place, query, signal)` fills with what the form's fields choose. The fields
+ * change the address, so that their choice can be sent to a colleague. The form itself stays, with its text and focus.
+ */
+export function filters(view, query, signal, fields, fill) {
   const inputs = Object.entries(fields).map(([name, label]) => make("input", {
     name, type: "search", placeholder: label, "aria-label": label, value: query.get(name) ?? "", autocomplete: "off",
   }));
   const system = make("input", { type: "checkbox", name: "system", value: "1", checked: query.has("system") });
-  const apply = (event) => {
-    event.preventDefault();
-    const kept = query.get("name") && !("name" in fields) ? { name: query.get("name") } : {};
-    location.hash = address(view, { ...kept, ...Object.fromEntries(new FormData(form)) });
-  };
   const form = make("form", { onsubmit: apply, onchange: apply }, ...inputs,
     ["streams", "log"].includes(view) ? make("label", {}, system, "$ system") : null);
-  return form;
+  const place = make("div", { onmousedown: keepFocus });
+  let applied = chosen();
+  let replacing = new AbortController();
+
+  function chosen() {
+    const kept = "name" in fields ? {} : { name: query.get("name") };
+    // Pasted text often has spaces around it.
+    const typed = [...new FormData(form)].map(([name, value]) => [name, value.trim()]);
+    return address(view, { ...kept, ...Object.fromEntries(typed) });
+  }
+
+  function apply(event) {
+    event.preventDefault();
+    if (signal.aborted || chosen() === applied) return;
+    replacing.abort();
+    replacing = new AbortController();
+    applied = chosen();
+    history.pushState(null, "", applied);
+    place.replaceChildren();
+    fill(place, new URLSearchParams(applied.split("?")[1]), AbortSignal.any([signal, replacing.signal]));
+  }
+
+  // A field that loses the focus applies its text. That would remove a row before the click on it is complete.
+  function keepFocus(event) {
+    if (chosen() !== applied && event.target.closest("a, summary, button")) event.preventDefault();
+  }
+
+  fill(place, query, AbortSignal.any([signal, replacing.signal]));
+  return [form, place];
 }
