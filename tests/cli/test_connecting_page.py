@@ -1,4 +1,4 @@
-"""Follows docs/connecting.md, on a node with TLS."""
+"""Follows docs/connecting.md and docs/reference/credentials.md, on a node with TLS."""
 
 import re
 import ssl
@@ -82,7 +82,7 @@ def service(request, start_server, authority, tmp_path):
 
 async def change_on_server(face, server, conn, monkeypatch):
     """Run the page's command, and wait until the node has forgotten the old password."""
-    ((unset, reset),) = re.findall(r"^ +env -u (\w+) trio-extreme (user .+)$", PAGE, re.MULTILINE)
+    ((unset, reset),) = re.findall(r"^ +env -u (\w+) trio-extreme (user .+)$", read_page("credentials"), re.MULTILINE)
     monkeypatch.delenv(unset)
     with InThread(reset.replace("es.example.com:2113", f"127.0.0.1:{server.http_port}")) as command:
         assert command.finish().code == 0

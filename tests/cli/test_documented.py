@@ -78,7 +78,7 @@ def test_a_category_is_enabled_and_read(admin, server):
 
 
 def test_the_id_of_a_malformed_event_is_shown(admin, server):
-    (line,) = re.findall(r"`trio-extreme (read .+?)`", (ROOT / "docs/guides/commands.md").read_text("utf-8"))
+    (line,) = re.findall(r"`trio-extreme (read .+?)`", (ROOT / "docs/reference/aggregates.md").read_text("utf-8"))
     malformed = NewEvent("Deposited", b"fifty")
     server.append("account-ana", NewEvent("Opened"), malformed, NewEvent("Closed"))
     assert admin(line).json()["id"] == str(malformed.id)

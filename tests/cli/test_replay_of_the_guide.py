@@ -21,7 +21,7 @@ def test_the_replayed_events_reach_the_fixed_handler_and_no_read_model(admin, se
             running.settle()
 
     (parked,) = re.findall(r'Park\("(.+?)"\)', read_page("listeners"))
-    (command,) = [block.split()[1:] for block in blocks_of("listeners", "sh")]
+    (command,) = [block.split()[1:] for block in blocks_of("parked-events", "sh")]
     model = SqliteModel(tmp_path / "people.db")
     store = SqliteCheckpoints(model.path, setup=SETUP)
     options = {"checkpoints": store, "filter": Filter.by_stream("people-"), "resolve_links": True}

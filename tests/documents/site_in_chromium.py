@@ -83,7 +83,7 @@ def test_a_long_page_shows_one_list_of_its_sections(site, page, width, file, sec
 
 
 def test_the_sidebar_opens_only_the_group_of_the_page_and_leads_to_the_others(site, page):
-    visit(page, site / "guides/dead-letters.html")
+    visit(page, site / "guides/sqlalchemy.html")
     assert page.locator(".sidebar-tree details[open] > summary").all_text_contents() == ["Build read models"]
     assert page.locator(".sidebar-tree .toctree-l1:visible").count() < 15
     page.locator(".sidebar-tree summary", has_text="Reference").click()

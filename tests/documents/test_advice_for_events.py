@@ -206,7 +206,7 @@ async def run_command(*arguments):
 
 
 async def test_loans_keep_their_years_after_a_restore_and_a_rebuild(tmp_path):
-    definitions, _ = block_with("class Types(", "python", "typed-events").split("\nloans = ")
+    definitions, _ = block_with("class Types(", "python", "event-classes").split("\nloans = ")
     example = {"__name__": __name__}
     exec(definitions, example)  # noqa: S102 - our own guide
     types = example["Types"](example["Lent"])

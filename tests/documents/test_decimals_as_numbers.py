@@ -12,7 +12,7 @@ from tests.documents.pages import read_page
 from trio_extreme import EventTypes, InvalidArgument, NewEvent, open_admin
 from trio_extreme.embedded import open_node
 
-(ADVICE,) = re.findall(r"`(Annotated\[Decimal, .*?)`", read_page("typed-events"))
+(ADVICE,) = re.findall(r"`(Annotated\[Decimal, .*?)`", read_page("event-classes"))
 Number = eval(ADVICE, {"Annotated": Annotated, "Decimal": Decimal, "pydantic": pydantic})  # noqa: S307 - it is our page
 
 TOTAL = "fromStream('sales').when({$init: () => ({sum: 0}), $any: (state, sale) => { state.sum += sale.data.price; }})"

@@ -46,7 +46,7 @@ async def block_with(conn, event, error):
 
 @pytest.mark.parametrize(("correction", "expected"), [("Deposited(50)", [100, 50, 1]), ("None", [100, 1])])
 async def test_a_correction_applies_to_commands_and_listeners(conn, correction, expected):
-    (source,) = re.findall(r"```py\n(CORRECTIONS.*?)```", read_page("commands"), re.DOTALL)
+    (source,) = re.findall(r"```py\n(CORRECTIONS.*?)```", read_page("aggregates"), re.DOTALL)
     recipe = {"Deposited": Deposited, "Withdrawn": Withdrawn, "EventTypes": EventTypes}
     exec(source.replace("Deposited(50)", correction), recipe)  # noqa: S102 - our own page
     (event_id,) = recipe["CORRECTIONS"]

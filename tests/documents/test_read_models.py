@@ -222,7 +222,7 @@ async def test_an_erased_name_stays_erased(stream, options, outcome):
 
 
 async def test_the_example_of_template_strings_takes_any_item(load):
-    example = load(block_with("of_item", "read-models"))
+    example = load(block_with("of_item", "sql"))
     items = ["tea", "tea", "'); DROP TABLE stock; --"]
     async with open_scratch_db(example.store) as db:
         for item in items:

@@ -20,10 +20,11 @@ __all__ = ["dsn", "postgres"]
 pytestmark = [pytest.mark.slow, pytest.mark.postgres]
 
 PAGE = read_page("tutorial")
+ON_ASYNCIO = read_page("asyncio").partition("## Port the tutorial to asyncio")[2]
 
 
-def block_with(text):
-    (block,) = [each for each in re.findall(r"^```\w+\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE) if text in each]
+def block_with(text, page=PAGE):
+    (block,) = [each for each in re.findall(r"^```\w+\n(.*?)^```$", page, re.DOTALL | re.MULTILINE) if text in each]
     return block
 
 
@@ -33,14 +34,14 @@ def replaced(source, old, new):
 
 
 def for_asyncio(source):
-    """Make the changes of the tutorial's section on asyncio."""
-    (sentence,) = re.findall(r"- Import (`open_connection`.+?) from\s+`trio_extreme.aio`", PAGE, re.DOTALL)
+    """Make the changes that the guide to asyncio lists for the tutorial."""
+    (sentence,) = re.findall(r"- Import (`open_connection`.+?) from\s+`trio_extreme.aio`", ON_ASYNCIO, re.DOTALL)
     names = ", ".join(re.findall(r"`(\w+)`", sentence))
     # The later import replaces the names of the earlier one.
     source = re.sub(
         r"from trio_extreme import (\([^)]+\)|.+)\n", rf"\g<0>from trio_extreme.aio import {names}\n", source
     )
-    source = re.sub(r"async def wait_for_signal.+\n(.+\n)+", block_with("add_signal_handler"), source)
+    source = re.sub(r"async def wait_for_signal.+\n(.+\n)+", block_with("add_signal_handler", ON_ASYNCIO), source)
     return source.replace("import trio\n", "import asyncio\n").replace("trio.run(main)", "asyncio.run(main())")
 
 
@@ -70,7 +71,7 @@ class Reader:
     def add_returns(self):
         shop = replaced(self._programs["shop.py"], "StockEvent = Delivered | Sold\n", block_with("class Returned"))
         replica = replaced(self._programs["replica.py"], "import SERVER,", "import SERVER, Returned,")
-        replica = replaced(replica, "def sales_report", block_with("def count_return") + "def sales_report")
+        replica = replaced(replica, "def reports", block_with("def count_return") + "def reports")
         self._programs |= {"shop.py": shop, "replica.py": replica}
         self._save()
 
@@ -99,17 +100,17 @@ class Reader:
         return replica
 
     def run_commands(self, commands):
-        """Run shell commands, with the variable that the section on backups exports. Return the exit code."""
-        script = self._with_port(f"{block_with('export TRIO_EXTREME_URL').splitlines()[0]}\n{commands}")
+        """Run shell commands, and return the exit code."""
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
         environment = os.environ | {"PATH": path, "PYTHONPATH": str(ROOT), "DATABASE_URL": self._dsn}
-        words = ["/bin/sh", "-ec", script]
+        words = ["/bin/sh", "-ec", self._with_port(commands)]
         return subprocess.run(words, cwd=self._folder, env=environment, timeout=TIMEOUT, check=False).returncode
 
     def follow_restore(self, pattern, more=""):
         """Run a command of the page on restores, for the tutorial's server and listener."""
-        line = re.sub(r"esdb://\S+", '"$TRIO_EXTREME_URL"', restore_block_with(pattern).strip())
-        return self.run_commands(re.sub("totals( mailer)?", "sales", line) + more)
+        (server,) = re.findall(r'SERVER = (".+")', PAGE)
+        line = re.sub(r"esdb://\S+", server, restore_block_with(pattern).strip())
+        return self.run_commands(re.sub("totals( mailer)?", "reports", line) + more)
 
     def wait_for_sales(self, replica, count, table="sales"):
         replica.until(lambda: query(self._dsn, "SELECT to_regclass(%s)", [table]) != [(None,)])
@@ -158,6 +159,7 @@ def test_two_replicas_go_through_restarts_a_deploy_and_a_restore(reader, postgre
     node = reader.start_node()
     assert reader.run("shop")[0] == 0
     reader.wait_for_sales(standby, 2)
+    assert query(dsn, "TABLE deliveries") == [("stock-tea", 10)] * 2
 
     # The event is written too early, while the active replica still has the old code.
     reader.add_returns()
@@ -166,7 +168,7 @@ def test_two_replicas_go_through_restarts_a_deploy_and_a_restore(reader, postgre
     assert (old.process.wait(TIMEOUT), "UnknownEventType" in old.log) == (1, True)
     reader.wait_for_sales(new, 1)
 
-    assert reader.run_commands(block_with("trio-extreme export")) == 0
+    assert reader.follow_restore("trio-extreme export") == 0
     assert reader.run("shop")[0] == 0
     reader.wait_for_sales(new, 2)
     assert new.terminate() == 0
@@ -179,9 +181,9 @@ def test_two_replicas_go_through_restarts_a_deploy_and_a_restore(reader, postgre
     assert reader.follow_restore("translate.* totals") == 1
     # The replica that was killed counts as running for 30 seconds, which a reader has spent by now.
     query(dsn, "UPDATE trio_extreme_replicas SET updated = updated - 30")
-    query(dsn, "DELETE FROM sales")
+    query(dsn, "TRUNCATE sales, deliveries")
     assert reader.follow_restore("remove totals", " --yes") == 0
     reader.wait_for_sales(reader.start("replica"), 1)
 
     reader.use_a_version()
-    reader.wait_for_sales(reader.start("replica"), 1, "sales_v20270104_0930.sales")
+    reader.wait_for_sales(reader.start("replica"), 1, "reports_v20270104_0930.sales")

@@ -95,7 +95,7 @@ def test_the_manuals_test_skips_a_day_on_trio(server, conn, tmp_path):
     (tmp_path / "skipping.py").write_text(f"import sys, trio, trio_extreme\n{main}\ntrio.run(main)", "utf-8")
     with running(tmp_path, {}, "skipping", server.connection_string) as process:
         assert process.process.wait(60) == 0, process.log
-    assert [event.type for event in conn.read_stream("seat-1")] == ["Reserved", "Expired"]
+    assert [event.type for event in conn.read_stream("invoice-1")] == ["Issued", "ReminderDue"]
 
 
 def test_the_aggregates_must_be_of_the_same_api(conn, tmp_path):

@@ -46,7 +46,7 @@ class Report:
         if State.HELD in counts and not self._has_held:
             logger.warning(
                 "%s holds deadlines that were more than look_back overdue when it found them. List them with %s, and "
-                "then fire or drop them: see docs/guides/timers.md",
+                "then fire or drop them: see docs/reference/deadlines.md",
                 *(self._who, self._command),
             )
         self._has_held = State.HELD in counts
