@@ -1,12 +1,15 @@
 """Follows the recipes and remedies of docs/guides/permissions.md, as users who are no admins."""
 
 import ast
+import re
 import sys
 from contextlib import asynccontextmanager
+from textwrap import dedent
 
 import pytest
 import trio
 
+import trio_extreme
 from tests.aggregates.accounts import changes_in, deposit, warnings_in
 from tests.aggregates.snapshots import EVERY, Jobs, append_ones, snapshots_of, stored_in, take_snapshot
 from tests.documents.versioned import block_with, edited
@@ -75,9 +78,12 @@ def creation_command():
 
 
 async def grant(conn, *changes):
-    source = edited(block_with("set_default_acl", "python", "permissions"), *changes)
-    program = compile(source, "permissions.md", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
-    await eval(program, {"conn": conn})  # noqa: S307 - our own guide
+    """Make the calls of the service's script that set the default ACL and the ACL of `$all`."""
+    script = block_with("set_default_acl", page="web-services")
+    calls = dedent(re.search(r" +streams = .*?update_metadata\(ALL.*?\n", script, re.DOTALL)[0])
+    source = edited(calls.replace("conn.", "await conn."), *changes)
+    program = compile(source, "web-services.md", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+    await eval(program, {"conn": conn, **vars(trio_extreme)})  # noqa: S307 - our own guide
 
 
 @pytest.fixture

@@ -7,6 +7,7 @@ find that mistake.
 import asyncio
 import sqlite3
 import sys
+import threading
 from contextlib import closing, nullcontext
 from functools import partial
 from types import ModuleType
@@ -17,7 +18,7 @@ from tests.checkpoints.drivers import DRIVERS, handlers_of
 from tests.checkpoints.models import blocks_of
 from tests.documents import test_erasure as erasure
 from tests.support.postgres import dsn, postgres, query
-from trio_extreme import ALL, DeadLetter, Handlers, Listener, NewEvent, Retry, SqliteCheckpoints
+from trio_extreme import ALL, DeadLetter, Handlers, InvalidArgument, Listener, NewEvent, Retry, SqliteCheckpoints
 from trio_extreme.testing import aio, blocking, check_listener, open_scratch_db, recorded
 
 __all__ = ["dsn", "postgres"]
@@ -123,6 +124,59 @@ def test_the_factory_for_django(load, tmp_path):
     example = load(block_with("def make_listener", "django").replace('"default"', repr(alias)))
     make_listener = partial(example.make_listener, handlers=handlers_of(driver, count))
     blocking.check_listener(make_listener, ORDERS_IN_ONE_STREAM, **SALES)
+
+
+FLASK_APP = """
+from flask import Flask
+from flask_sqlalchemy import SQLAlchemy
+
+app = Flask("shop")
+app.config["SQLALCHEMY_DATABASE_URI"] = "sqlite:///{folder}/sales.db"
+db = SQLAlchemy(app)
+
+
+class Sale(db.Model):
+    id = db.Column(db.Integer, primary_key=True)
+    item = db.Column(db.Text)
+
+
+with app.app_context():
+    db.create_all()
+"""
+
+
+def test_the_factory_for_flask(load, tmp_path, request):
+    pytest.importorskip("flask_sqlalchemy")
+    shop = load(FLASK_APP.format(folder=tmp_path), "flask_shop")
+    with shop.app.app_context():
+        request.addfinalizer(shop.db.engine.dispose)
+    (source,) = [
+        block.replace(".app ", "flask_shop ") for block in blocks_of("sqlalchemy", "py") if "db.engine" in block
+    ]
+    sales = {"read": "SELECT item FROM sale", "reset": "DELETE FROM sale"}
+    blocking.check_listener(load(source).make_listener, ORDERS_IN_ONE_STREAM, **sales)
+
+    mistaken = load(source.replace("session.add", "db.session.add"))
+    with pytest.raises(RuntimeError, match="application context"):
+        blocking.check_listener(mistaken.make_listener, ORDERS_IN_ONE_STREAM, **sales)
+
+
+async def test_executemany_takes_a_list_of_values_that_cannot_be_copied(tmp_path):
+    """This is a step of upgrading.md."""
+
+    class Item:
+        def __init__(self):
+            self.lock = threading.Lock()
+
+        def __conform__(self, protocol):
+            return "tea"
+
+    insert = "INSERT INTO sales VALUES (?, 1)"
+    async with open_scratch_db(SqliteCheckpoints(tmp_path / "sales.db", setup=SALES_TABLE)) as db:
+        with pytest.raises(InvalidArgument, match="cannot copy"):
+            await db.executemany(insert, ((Item(),) for _ in range(1)))
+        await db.executemany(insert, [(Item(),)])
+        assert await db.fetchall(SALES["read"]) == [("tea", 1)]
 
 
 async def test_the_balances_with_dead_letters(load):
