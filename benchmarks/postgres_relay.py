@@ -1,4 +1,4 @@
-"""Puts PostgreSQL one millisecond away, and counts the round trips to it, for `benchmarks.live_listeners`.
+"""Puts PostgreSQL or a node some milliseconds away, and counts the round trips to it.
 
 The relay runs in another process. It uses `select`, because the timers of an event loop are too coarse.
 """
@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from ctypes import c_long
 from multiprocessing import get_context, parent_process
+from multiprocessing.synchronize import Event
 from typing import NamedTuple
 
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
@@ -31,32 +32,41 @@ class Relay(NamedTuple):
 @contextmanager
 def running_relay(dsn: str) -> Iterator[Relay]:
     """Run a relay to a PostgreSQL server on this machine."""
+    with relaying(int(str(conninfo_to_dict(dsn)["port"])), DELAY) as (port, round_trips):
+        yield Relay(make_conninfo(dsn, port=port), round_trips)
+
+
+@contextmanager
+def relaying(port: int, delay: float) -> Iterator[tuple[int, c_long]]:
+    """Run a relay to any server on this machine. Yield its port, and its count of round trips."""
     context = get_context("spawn")
     round_trips = context.RawValue(c_long)
-    port = int(str(conninfo_to_dict(dsn)["port"]))
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        process = context.Process(target=_serve, args=(listener, port, round_trips))
+        is_ready = context.Event()
+        process = context.Process(target=_serve, args=(listener, port, delay, round_trips, is_ready))
         process.start()
         try:
-            yield Relay(make_conninfo(dsn, port=listener.getsockname()[1]), round_trips)
+            assert is_ready.wait(60), "the relay has not started"
+            yield listener.getsockname()[1], round_trips
         finally:
             process.terminate()
             process.join()
 
 
-def _serve(listener: socket.socket, port: int, round_trips: c_long) -> None:
+def _serve(listener: socket.socket, port: int, delay: float, round_trips: c_long, is_ready: Event) -> None:
     def accept() -> None:
         while True:
             client, _ = listener.accept()
-            threading.Thread(target=_carry, args=(client, port, round_trips), daemon=True).start()
+            threading.Thread(target=_carry, args=(client, port, delay, round_trips), daemon=True).start()
 
     threading.Thread(target=accept, daemon=True).start()
+    is_ready.set()
     parent = parent_process()
     assert parent is not None
     parent.join()
 
 
-def _carry(client: socket.socket, port: int, round_trips: c_long) -> None:
+def _carry(client: socket.socket, port: int, delay: float, round_trips: c_long) -> None:
     # Each part has its own time, so that the delays of a pipeline do not add up.
     held: deque[tuple[float, bytes]] = deque()
     is_answered = True
@@ -72,7 +82,7 @@ def _carry(client: socket.socket, port: int, round_trips: c_long) -> None:
                 if source is server:
                     client.sendall(data)
                 else:
-                    held.append((time.monotonic() + DELAY, data))
+                    held.append((time.monotonic() + delay, data))
                     round_trips.value += is_answered
                 is_answered = source is server
             while held and held[0][0] <= time.monotonic():
