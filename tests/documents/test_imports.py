@@ -11,7 +11,7 @@ from textwrap import dedent, indent
 
 import pytest
 
-from tests.documents.pages import PAGES, ROOT
+from tests.documents.pages import PAGES, ROOT, read_page
 
 WITH_EXAMPLES = [page for page in PAGES if "api" not in (page.stem, page.parent.name)]
 """The blocks of the reference are signatures."""
@@ -20,6 +20,8 @@ GIVEN = {"conn", "node", *vars(builtins)}
 """docs/index.md introduces the first two."""
 EXTENDED = dict.fromkeys(["version-recipes", "read-model-versions", "sqlalchemy"], "examples/shop/reports.py")
 """By page, the file that its blocks change."""
+CONTINUED = {"aggregates": "commands", "outboxes": "outbox", "sql": "read-models"}
+"""By page, the guide whose examples it continues."""
 
 
 def names_of(source):
@@ -56,7 +58,8 @@ def missing_names(text, extended=""):
 @pytest.mark.parametrize("page", WITH_EXAMPLES, ids=lambda page: page.stem)
 def test_the_examples_of_a_page_have_all_their_imports(page):
     extended = (ROOT / EXTENDED[page.stem]).read_text("utf-8") if page.stem in EXTENDED else ""
-    assert missing_names(page.read_text("utf-8"), extended) == set()
+    guide = read_page(CONTINUED[page.stem]) if page.stem in CONTINUED else ""
+    assert missing_names(guide + page.read_text("utf-8"), extended) == set()
 
 
 @pytest.mark.parametrize(("kind", "missing"), [("python", {"Event", "STOP", "trio"}), ("py", {"Event", "STOP"})])
