@@ -1,17 +1,21 @@
 """Follows each procedure of docs/operations/restore.md with the page's own commands, and checks the data."""
 
 import gzip
+import os
 import re
 import shlex
+import shutil
 import subprocess
+import sys
 
 import pytest
 
-from tests.cli.moving import settle, steps_of
+from tests.cli.moving import settle, steps_of, url_of
 from tests.cli.restoring import block_with, database, only, protocol, shop, time_ago
 from tests.cli.shell import run, run_on_terminal
-from tests.documents.pages import read_page
+from tests.documents.pages import ROOT, read_page
 from tests.support.postgres import dsn, find_programs, postgres
+from tests.support.systems import needs_sh
 from trio_extreme import ALL, CheckpointError, DeadLetter, FileCheckpoints, NewEvent, ReadModelVersion
 
 __all__ = ["database", "dsn", "postgres", "protocol", "shop"]
@@ -168,6 +172,32 @@ def test_a_listener_whose_links_were_all_hidden_is_rewound_to_the_current_time(s
     shop.order(3)
     shop.work("mailer")
     assert shop.sent == [1, 2, 3]
+
+
+def run_in_shell(pattern, server):
+    """Run a command of export-and-import.md, and return the streams of orders that the server then shows."""
+
+    async def shown(conn):
+        return [stream for stream in ("order-1", "order-2") if await conn.last_number(stream) is not None]
+
+    line = re.sub(r" --url \S+", "", block_with(pattern, page="export-and-import"))
+    line = line.replace("trio-extreme", shlex.join([sys.executable, "-m", "trio_extreme"]))
+    environment = os.environ | {"TRIO_EXTREME_URL": url_of(server), "PYTHONPATH": str(ROOT)}
+    subprocess.run([shutil.which("sh"), "-c", line], env=environment, check=True)
+    return server.call(shown)
+
+
+@needs_sh
+@only(database="sqlite", protocol="grpc")
+def test_a_mirror_follows_a_deletion_and_an_import_of_the_events_does_not(shop, start_server):
+    mirror, other = (start_server(version="26.1", projections=True) for _ in range(2))
+    shop.order(1)
+    back_up(shop)
+    assert run_in_shell("--merge", mirror) == run_in_shell("grep", other) == ["order-1"]
+    shop.order(2)
+    shop.server.delete("order-1", hard=False)
+    back_up(shop)
+    assert (run_in_shell("--merge", mirror), run_in_shell("grep", other)) == (["order-2"], ["order-1", "order-2"])
 
 
 # --- the server's files
