@@ -96,7 +96,6 @@ class DeadlineRunner(PlainRunner):
                 raise self._ended_before(self.progress.checkpoint or self.source.beginning)
             if self.scheduler is not None:
                 self.scheduler.wake(0)
-            self.waiters.note_news()
             with trio.move_on_after(_SETTLE_INTERVAL):
                 await settled.wait()
                 return
@@ -107,6 +106,9 @@ class DeadlineRunner(PlainRunner):
         return DeadlineTable(session)
 
     # --- a replica that sends no commands
+
+    def _is_count_due(self) -> bool:
+        return self._report.settled is not None or trio.current_time() >= self._report.count_at
 
     async def _count_dead_letters(self) -> None:
         await self._observe(self._get_table())
@@ -129,7 +131,7 @@ class DeadlineRunner(PlainRunner):
     async def _observe(self, table: DeadlineTable) -> None:
         report = self._report
         settled = report.settled
-        if settled is None and trio.current_time() < report.count_at:
+        if not self._is_count_due():
             return
         with self.waits.of("its store to count its deadlines"):
             if not await table.exists():

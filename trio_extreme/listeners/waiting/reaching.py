@@ -56,6 +56,11 @@ class Waiters:
     def last(self) -> Any:
         return max(waiter.checkpoint for waiter in self._open.values())
 
+    @property
+    def longest_wait(self) -> float:
+        """The seconds since the oldest waiter came."""
+        return 0.0 if self._searcher is None else trio.current_time() - self._searcher.since
+
     async def wait(self, checkpoint: Any, search: Callable[[Waiter], Awaitable[None]]) -> bool:
         """Return True after `release`, or False after `end`. `search` runs until its waiter is done."""
         waiter = Waiter(checkpoint)

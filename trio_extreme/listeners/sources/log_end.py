@@ -1,0 +1,106 @@
+"""The end of the log and its newest events, for the lag of all listeners of a connection.
+
+Rule 1: the server is asked at most once in each tick, however many listeners want to know.
+Rule 2: if the log has grown only a little, one read without a filter replaces a filtered read of each listener.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from math import inf
+from typing import NamedTuple
+from weakref import WeakValueDictionary
+
+import trio
+
+from trio_extreme.client.connection import Connection
+from trio_extreme.model.events import Event
+from trio_extreme.model.filters import Filter
+from trio_extreme.model.values import Credentials, Position
+from trio_extreme.net.polls import TICK, Member, poll_together, tick_before
+
+_MAX_GROWTH = 128 * 1024
+"""The most bytes of the log that one tick downloads without a filter. Positions count bytes."""
+
+
+@dataclass(eq=False)
+class _Watcher(Member):
+    is_news: Callable[[Position], bool]
+
+
+class _Answer(NamedTuple):
+    server: int
+    head: Position
+    #: The head of the previous answer, if the same server has given it.
+    start: Position | None
+
+
+class LogEnd:
+    """What the listeners with one connection and the same credentials know about the end of the log."""
+
+    def __init__(self, conn: Connection, credentials: Credentials | None) -> None:
+        self._conn = conn
+        self._credentials = credentials
+        self._turn = trio.Lock()
+        self._tick = -inf
+        self._answer: _Answer | None = None
+        self._events: list[Event] | None = None
+
+    async def find_head(self, server: int) -> Position:
+        """Return the end of the log as of this tick. `server` is `Source.server`."""
+        async with self._turn:
+            tick = tick_before(trio.current_time())
+            known = self._answer if self._answer is not None and self._answer.server == server else None
+            if known is None or tick != self._tick:
+                head = await self._conn.head(credentials=self._credentials)
+                self._answer = known = _Answer(server, head, None if known is None else known.head)
+                self._tick = tick
+                self._events = None
+            return known.head
+
+    async def find_events(self, after: Position, head: Position, filter: Filter | None) -> Sequence[Event] | None:
+        """Return the events between a checkpoint and a result of `find_head`, or None if the caller must read them."""
+        if after == head:
+            return ()
+        # Only the server can apply an index, and its regular expressions are not Python's.
+        if filter is not None and (filter.regex is not None or filter.prefixes[0].startswith("$idx-")):
+            return None
+        async with self._turn:
+            assert self._answer is not None
+            _, end, start = self._answer
+            if end != head or start is None or not start <= after < end or end.commit - start.commit > _MAX_GROWTH:
+                return None
+            if self._events is None:
+                self._events = await self._read(start, end)
+            return [event for event in self._events if _matches(event, filter) and event.position > after]
+
+    async def _read(self, start: Position, end: Position) -> list[Event]:
+        events = []
+        async with self._conn.read_all(start=start, credentials=self._credentials) as reader:
+            async for event in reader:
+                if event.position > end:
+                    break
+                events.append(event)
+        return events
+
+    async def until_news(self, get_server: Callable[[], int], is_news: Callable[[Position], bool]) -> None:
+        """Wait until `is_news` accepts the end of the log, or until that is unknown."""
+
+        async def ask(watchers: list[_Watcher]) -> list[_Watcher]:
+            if not self._conn.is_connected:
+                return watchers
+            head = await self.find_head(get_server())
+            return [watcher for watcher in watchers if watcher.is_news(head)]
+
+        await poll_together(self, TICK, _Watcher(is_news), ask)
+
+
+def _matches(event: Event, filter: Filter | None) -> bool:
+    return filter is None or (event.stream if filter.by == "stream" else event.type).startswith(filter.prefixes)
+
+
+_in_use: WeakValueDictionary[tuple[int, Credentials | None], LogEnd] = WeakValueDictionary()
+
+
+def log_end_of(conn: Connection, credentials: Credentials | None) -> LogEnd:
+    """Return the object that the callers with these arguments share, for as long as one of them refers to it."""
+    return _in_use.setdefault((id(conn), credentials), LogEnd(conn, credentials))

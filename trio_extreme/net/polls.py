@@ -1,0 +1,108 @@
+"""Periodic work that costs a hundred listeners as much as one.
+
+Timers end at *ticks*, the multiples of their interval, so that they wake the thread together. Tasks that wait for the
+same kind of news share a poll: at each tick, one of them asks for all, and only those that have news are woken.
+
+Rule 1: a poll has no task of its own, so nothing outlives the waits.
+Rule 2: the members take turns, and pass the turn on before they ask. A request that hangs therefore holds up only its
+own task.
+Rule 3: news never cancels a request, because cancelling a statement can cost its connection.
+Rule 4: a failed request raises its error in the member that made it. The others wake up, and find out for themselves.
+"""
+
+from collections.abc import Awaitable, Callable, Hashable, Iterable
+from dataclasses import dataclass, field
+from typing import Any
+
+import trio
+
+TICK = 0.8
+"""Seconds between two polls for a status, which is then at most a second old."""
+
+SHORT_TICK = TICK / 4
+"""Seconds between two polls for a lock."""
+
+_ROUNDING = 1e-6
+
+
+def tick_before(time: float, interval: float = TICK) -> float:
+    """Return the last tick at or before a time."""
+    return (time + _ROUNDING) // interval * interval
+
+
+async def next_tick(interval: float = TICK) -> None:
+    await trio.sleep_until(tick_before(trio.current_time(), interval) + interval)
+
+
+@dataclass(eq=False)
+class Member:
+    """A task that waits in a poll."""
+
+    has_news: bool = field(default=False, init=False)
+    waiting: trio.CancelScope = field(default_factory=trio.CancelScope, init=False)
+
+    @property
+    def can_ask(self) -> bool:
+        """False while its request would have to wait for other work."""
+        return True
+
+    def wake(self) -> None:
+        self.has_news = True
+        self.waiting.cancel()
+
+
+class _Poll[M: Member]:
+    def __init__(self, interval: float) -> None:
+        self.members: list[M] = []
+        self._interval = interval
+        self._turn = trio.StrictFIFOLock()
+        self._due = tick_before(trio.current_time(), interval) + interval
+        self._queued: set[M] = set()
+
+    async def until_turn(self, own: M) -> None:
+        """Wait until this member has to ask, or has news."""
+        self._queued.add(own)
+        try:
+            with trio.CancelScope() as own.waiting:
+                while True:
+                    async with self._turn:
+                        await trio.sleep_until(self._due)
+                        if own.can_ask or not any(member.can_ask for member in self._queued):
+                            self._due = tick_before(trio.current_time(), self._interval) + self._interval
+                            return
+        finally:
+            self._queued.remove(own)
+
+
+_polls = trio.lowlevel.RunVar[dict[Hashable, _Poll[Any]]]("polls")
+
+
+async def poll_together[M: Member](
+    topic: Hashable, interval: float, own: M, ask: Callable[[list[M]], Awaitable[Iterable[M]]]
+) -> None:
+    """Wait until `own` has news. `ask` gets all members that wait for the topic, and returns those that have news."""
+    polls = _polls.get({})
+    _polls.set(polls)
+    key = topic, interval
+    poll: _Poll[M] = polls.setdefault(key, _Poll(interval))
+    poll.members.append(own)
+    try:
+        while not own.has_news:
+            await poll.until_turn(own)
+            if not own.has_news:
+                await _ask_for_all(poll.members.copy(), ask)
+    finally:
+        poll.members.remove(own)
+        if not poll.members:
+            del polls[key]
+
+
+async def _ask_for_all[M: Member](members: list[M], ask: Callable[[list[M]], Awaitable[Iterable[M]]]) -> None:
+    try:
+        with_news = await ask(members)
+    except Exception:
+        for member in members:
+            member.wake()
+        raise
+    for member in with_news:
+        member.wake()
