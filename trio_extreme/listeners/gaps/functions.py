@@ -100,15 +100,15 @@ class Tracker:
         #: What follows the event reference in a stored text.
         self.text = coverage.text
         self._functions = functions
-        #: Types whose events are known to change nothing.
-        self.recorded: set[str] = set()
+        # Types whose events are known to change nothing.
+        self._recorded: set[str] = set()
 
     def after(self, events: Iterable[Event]) -> Tracker:
         """Return the tracker for a checkpoint that has passed these events too."""
         functions = self._functions
         if not functions.are_known:
             return self
-        recorded = self.recorded
+        recorded = self._recorded
         new = {event.type: event for event in events if event.type not in recorded}
         if not new:
             return self
@@ -116,9 +116,9 @@ class Tracker:
         following = self
         if coverage is not self.coverage:
             following = Tracker(functions, coverage)
-            following.recorded.update(recorded)
+            following._recorded.update(recorded)
         if len(recorded) < _MAX_REMEMBERED:
-            following.recorded.update(new)
+            following._recorded.update(new)
         return following
 
 
