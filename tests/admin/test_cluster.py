@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from tests.admin.clusters import ADDRESSES, READY, REDIRECT, SEEDS
-from tests.engine.test_discovery import Names
+from tests.support.scripted_nodes import Names
 from tests.support.web_server import WebServer, told
 from trio_extreme import ConnectFailed, NotAuthenticated, NotMaster, NotReady, OutcomeUnknown, Settings, open_admin
 from trio_extreme.embedded import open_cluster

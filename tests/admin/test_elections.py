@@ -3,9 +3,9 @@
 import pytest
 import trio
 
-from tests.admin.administering import REPLAY, URL, http2_only
 from tests.admin.clusters import ADDRESSES, READY, REDIRECT, SEEDS
-from tests.client.grpc_server import Answer, GrpcServer
+from tests.support.administering import REPLAY, URL, http2_only
+from tests.support.grpc_server import Answer, GrpcServer
 from tests.support.web_server import WebServer, refusing, told
 from trio_extreme import (
     ConnectFailed,

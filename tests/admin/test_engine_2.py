@@ -3,8 +3,8 @@
 import pytest
 import trio
 
-from tests.copying.helpers import read
-from tests.copying.projecting import admin_of, create_by_http, place, query
+from tests.support.copying import read
+from tests.support.projecting import admin_of, create_by_http, place, query
 from trio_extreme import Credentials, InvalidArgument, open_connection
 from trio_extreme.admin import projections
 from trio_extreme.embedded import open_node

@@ -4,9 +4,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from tests.admin.administering import PROTOCOLS, admin_of
-from tests.copying.helpers import read
-from tests.copying.projecting import query
+from tests.support.administering import PROTOCOLS, admin_of
+from tests.support.copying import read
+from tests.support.projecting import query
 from tests.support.web_server import WebServer, told
 from trio_extreme import (
     ConnectionLost,

@@ -7,8 +7,8 @@ import pytest
 import trio
 import trustme
 
-from tests.admin.administering import http2_only
-from tests.engine.test_discovery import Names
+from tests.support.administering import http2_only
+from tests.support.scripted_nodes import Names
 from tests.support.web_server import WebServer, told
 from trio_extreme import NotMaster, Settings, open_admin, open_connection
 from trio_extreme.embedded import open_cluster, open_node

@@ -6,8 +6,8 @@ from random import Random
 import pytest
 import trio
 
-from tests.admin.administering import PROTOCOLS, admin_of, http2_only
 from tests.grpc.client import open_client, proposed
+from tests.support.administering import PROTOCOLS, admin_of, http2_only
 from tests.support.helpers import new_events
 from tests.support.web_server import WebServer, told
 from trio_extreme import (

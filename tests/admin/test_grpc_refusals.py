@@ -5,8 +5,8 @@ import traceback
 import pytest
 import trio
 
-from tests.admin.administering import LIST, REPLAY, URL
-from tests.client.grpc_server import RESET, SILENCE, Answer, GrpcServer, answer_with
+from tests.support.administering import LIST, REPLAY, URL
+from tests.support.grpc_server import RESET, SILENCE, Answer, GrpcServer, answer_with
 from tests.support.web_server import WebServer, text_of, told
 from trio_extreme import (
     AccessDenied,

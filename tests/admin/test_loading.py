@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from tests.admin.administering import PROTOCOLS, admin_of
+from tests.support.administering import PROTOCOLS, admin_of
 from trio_extreme import NewEvent, NotReady, open_connection
 from trio_extreme.embedded import open_node
 from trio_extreme.embedded.projections.own.projection import Projection, Status

@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock
 import pytest
 import trio.testing
 
-from tests.admin.administering import http2_only
+from tests.support.administering import http2_only
 from trio_extreme import ConnectFailed, InvalidArgument, NewEvent, NotMaster, Settings, open_admin, open_connection
 from trio_extreme.embedded import open_cluster, open_node
 

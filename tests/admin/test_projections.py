@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from tests.admin.administering import PROTOCOLS, admin_of
+from tests.support.administering import PROTOCOLS, admin_of
 from trio_extreme import (
     InvalidArgument,
     NewEvent,

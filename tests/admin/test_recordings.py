@@ -6,8 +6,8 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from tests.client.grpc_server import SILENCE, Answer, GrpcServer, answer_with
-from tests.embedded.projections.recorded import VERSIONS, conversations, load
+from tests.support.grpc_server import SILENCE, Answer, GrpcServer, answer_with
+from tests.support.recorded_projections import VERSIONS, conversations, load
 from tests.support.web_server import WebServer, told
 from trio_extreme import (
     AccessDenied,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.admin.administering import admin_of
+from tests.support.administering import admin_of
 from tests.support.draining import drain, drain_numbers
 from tests.support.grpc_nodes import open_over_grpc
 from tests.support.helpers import new_events

@@ -7,11 +7,11 @@ from itertools import cycle
 import pytest
 import trio
 
-from tests.admin.administering import PROTOCOLS, admin_of, http2_only
 from tests.cli.shell import Server
-from tests.copying.projecting import place, query
+from tests.support.administering import PROTOCOLS, admin_of, http2_only
 from tests.support.other_clients import create_as_other_clients
 from tests.support.other_servers import switched_on
+from tests.support.projecting import place, query
 from tests.support.web_server import WebServer, told
 from trio_extreme import (
     START,

@@ -8,10 +8,10 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.admin.administering import LIST, URL, Http2Only
 from tests.admin.clusters import ADDRESSES
-from tests.client.grpc_server import Answer, GrpcServer, answer_with
 from tests.sessions.steps import cancelled_at
+from tests.support.administering import LIST, URL, Http2Only
+from tests.support.grpc_server import Answer, GrpcServer, answer_with
 from trio_extreme import (
     ConnectFailed,
     ConnectionClosed,

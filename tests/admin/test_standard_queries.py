@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from tests.admin.administering import PROTOCOLS, admin_of
-from tests.copying.helpers import read
 from tests.embedded.web.visiting import ADMIN, basic
+from tests.support.administering import PROTOCOLS, admin_of
+from tests.support.copying import read
 from trio_extreme import InvalidArgument, NewEvent, ProjectionFaulted, Unsupported, open_admin, open_connection
 from trio_extreme.embedded import open_node, run_inline
 from trio_extreme.net.http import Request, exchange

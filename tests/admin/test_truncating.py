@@ -4,7 +4,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from tests.admin.administering import admin_of
+from tests.support.administering import admin_of
 from tests.support.draining import drain, drain_numbers
 from tests.support.grpc_nodes import KATE, open_over_grpc
 from tests.support.helpers import new_events

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.aggregates.accounts import accounts_on
+from tests.support.accounts import accounts_on
 
 RARELY = ["3.9.4", "5.0.11", "20.10", "23.10"]
 

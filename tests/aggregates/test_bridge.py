@@ -5,9 +5,9 @@ from contextvars import ContextVar, copy_context
 
 import pytest
 
-from tests.aggregates.accounts import TYPES, Account, Deposited, deposit, evolve
 from tests.bridge.conftest import face, server, settings
-from tests.bridge.using import AIO, PATIENCE, in_face, in_thread, opened, until
+from tests.support.accounts import TYPES, Account, Deposited, deposit, evolve
+from tests.support.bridge_apis import AIO, PATIENCE, in_face, in_thread, opened, until
 from trio_extreme import InvalidArgument
 from trio_extreme.telemetry import instrument
 

@@ -7,7 +7,7 @@ from uuid import UUID
 
 import pytest
 
-from tests.aggregates.accounts import (
+from tests.support.accounts import (
     ID,
     Account,
     Deposited,

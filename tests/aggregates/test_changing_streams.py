@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from tests.aggregates.accounts import Account, accounts_on
+from tests.support.accounts import Account, accounts_on
 from tests.support.changing_stream import NAME, run_seeds
 from tests.support.turns import move_on_after_turns
 from trio_extreme import HistoryIncomplete, NewEvent, Snapshots, StreamDeleted

@@ -9,7 +9,7 @@ from uuid import UUID
 import pytest
 import trio
 
-from tests.aggregates.accounts import (
+from tests.support.accounts import (
     TYPES,
     Account,
     Deposited,

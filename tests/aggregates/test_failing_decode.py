@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.aggregates.accounts import Deposited
+from tests.support.accounts import Deposited
 from trio_extreme import Aggregates, EventTypes, OutcomeUnknown, WrongExpectedVersion
 
 

@@ -8,8 +8,8 @@ from typing import Annotated
 import pytest
 from pydantic import BaseModel, BeforeValidator, Field, PlainSerializer
 
-from tests.aggregates.accounts import accounts_on, deposit, warnings_in
-from tests.aggregates.snapshots import run_commands
+from tests.support.accounts import accounts_on, deposit, warnings_in
+from tests.support.snapshots import run_commands
 from trio_extreme import InvalidArgument, Snapshots
 
 pytestmark = pytest.mark.parametrize("version", ["4.1.1"])

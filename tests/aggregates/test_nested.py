@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 import trio
 
-from tests.aggregates.accounts import Account, Deposited, Withdrawn, accounts_on, changes_in, deposit, warnings_in
+from tests.support.accounts import Account, Deposited, Withdrawn, accounts_on, changes_in, deposit, warnings_in
 from tests.support.server import unique
 
 pytestmark = pytest.mark.slow

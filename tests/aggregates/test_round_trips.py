@@ -3,8 +3,8 @@
 import pytest
 import trio
 
-from tests.aggregates.accounts import Deposited, accounts_on, deposit, never
-from tests.aggregates.snapshots import Jobs, append_ones, take_snapshot
+from tests.support.accounts import Deposited, accounts_on, deposit, never
+from tests.support.snapshots import Jobs, append_ones, take_snapshot
 from trio_extreme import HistoryIncomplete, NewEvent
 
 ROUND_TRIP = 1 / 16

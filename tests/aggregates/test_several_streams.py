@@ -9,7 +9,7 @@ import pytest
 import trio
 import trio.testing
 
-from tests.aggregates.accounts import (
+from tests.support.accounts import (
     TYPES,
     Account,
     Deposited,

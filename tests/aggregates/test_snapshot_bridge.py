@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.aggregates.accounts import TYPES, Account, cause, deposit, evolve
 from tests.bridge.conftest import face, server, settings
-from tests.bridge.using import in_face, opened
+from tests.support.accounts import TYPES, Account, cause, deposit, evolve
+from tests.support.bridge_apis import in_face, opened
 from trio_extreme import InvalidArgument, Snapshots
 
 __all__ = ["face", "server", "settings"]

@@ -8,8 +8,8 @@ from typing import Annotated, Literal, NamedTuple, TypedDict
 import pytest
 from pydantic import BaseModel, Field, RootModel, TypeAdapter, create_model
 
-from tests.aggregates.accounts import accounts_on, warnings_in
-from tests.aggregates.snapshots import append_ones, stored_in, take_snapshot, version
+from tests.support.accounts import accounts_on, warnings_in
+from tests.support.snapshots import append_ones, stored_in, take_snapshot, version
 from trio_extreme import NewEvent, Snapshots
 
 __all__ = ["version"]

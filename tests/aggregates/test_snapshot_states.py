@@ -13,8 +13,8 @@ from zoneinfo import ZoneInfo
 import pytest
 from pydantic import AfterValidator, BaseModel, Field, SecretStr
 
-from tests.aggregates.accounts import Deposited, accounts_on, warnings_in
-from tests.aggregates.snapshots import SECRET, run_commands, stored_in
+from tests.support.accounts import Deposited, accounts_on, warnings_in
+from tests.support.snapshots import SECRET, run_commands, stored_in
 from trio_extreme import Aggregates, EventTypes, InvalidArgument, Snapshots
 
 pytestmark = pytest.mark.parametrize("version", ["4.1.1"])

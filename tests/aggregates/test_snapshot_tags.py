@@ -9,8 +9,8 @@ import pytest
 from pydantic import AfterValidator, BaseModel, Discriminator, Field, RootModel, Tag, TypeAdapter, create_model
 from pydantic_core import PydanticCustomError
 
-from tests.aggregates.accounts import accounts_on, never, warnings_in
-from tests.aggregates.snapshots import SECRET, run_commands, stored_in, version
+from tests.support.accounts import accounts_on, never, warnings_in
+from tests.support.snapshots import SECRET, run_commands, stored_in, version
 from trio_extreme import NewEvent, Snapshots
 
 __all__ = ["version"]

@@ -9,7 +9,7 @@ from decimal import Decimal
 
 import pytest
 
-from tests.aggregates.accounts import TYPES, Deposited, Withdrawn, accounts_on, changes_in, deposit, warnings_in
+from tests.support.accounts import TYPES, Deposited, Withdrawn, accounts_on, changes_in, deposit, warnings_in
 from trio_extreme import (
     Aggregates,
     EventTypes,

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 import trio
 
-from tests.aggregates.accounts import (
+from tests.support.accounts import (
     TYPES,
     Account,
     Deposited,

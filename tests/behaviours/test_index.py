@@ -1,10 +1,9 @@
 """Every behaviour in index.toml names tests that exist."""
 
-import re
 import tomllib
 from pathlib import Path
 
-TESTS = Path(__file__).parents[1]
+from tests.support.named_tests import exists
 
 
 def missing(index):
@@ -15,12 +14,6 @@ def missing(index):
 
 def aslist(named):
     return [named] if isinstance(named, str) else named
-
-
-def exists(test):
-    file, _, name = test.partition("::")
-    path = TESTS / file
-    return path.is_file() and re.search(rf"^(async )?def {name}\(", path.read_text("utf-8"), re.MULTILINE)
 
 
 def test_every_behaviour_names_tests_that_exist():

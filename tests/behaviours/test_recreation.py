@@ -6,13 +6,13 @@ from functools import partial
 import pytest
 import trio
 
-from tests.aggregates.accounts import TYPES, Deposited, accounts_on, changes_in, withdraw
 from tests.behaviours.consuming import take, take_items
-from tests.checkpoints.models import SqliteModel
-from tests.copying.helpers import shown
-from tests.listeners.dead_letters.bank import SETUP, Bank
+from tests.support.accounts import TYPES, Deposited, accounts_on, changes_in, withdraw
+from tests.support.bank import SETUP, Bank
+from tests.support.copying import shown
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
+from tests.support.read_models import SqliteModel
 from trio_extreme import (
     ANY,
     NO_STREAM,

@@ -4,7 +4,7 @@ import logging
 
 import pytest
 
-from tests.bridge.using import AIO, BLOCKING, trio_threads, wait_until
+from tests.support.bridge_apis import AIO, BLOCKING, trio_threads, wait_until
 from tests.support.leaks import open_sockets
 from trio_extreme.testing.threaded import serve_event_store
 

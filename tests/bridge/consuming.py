@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.bridge.using import write
+from tests.support.bridge_apis import write
 
 ALL_FIVE = [0, 1, 2, 3, 4]
 

@@ -18,8 +18,8 @@ from unittest.mock import patch
 
 import trio
 
-from tests.aggregates.accounts import TYPES, Account, Deposited, deposit, evolve
-from tests.bridge.using import BLOCKING, PATIENCE, handled_by, in_thread, store_for, trio_threads, wait_until
+from tests.support.accounts import TYPES, Account, Deposited, deposit, evolve
+from tests.support.bridge_apis import BLOCKING, PATIENCE, handled_by, in_thread, store_for, trio_threads, wait_until
 from tests.support.helpers import new_events
 from tests.support.leaks import open_sockets
 from trio_extreme import (

@@ -17,7 +17,7 @@ from unittest.mock import patch
 
 import trio
 
-from tests.bridge.using import AIO, BLOCKING, PATIENCE, handled_by, opened, store_for, trio_threads, wait_until
+from tests.support.bridge_apis import AIO, BLOCKING, PATIENCE, handled_by, opened, store_for, trio_threads, wait_until
 from tests.support.helpers import new_events
 from tests.support.leaks import open_sockets
 from trio_extreme import START, STOP, PersistentSettings, blocking

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from tests.bridge.consuming import ALL_FIVE, consume, settings
-from tests.bridge.using import (
+from tests.support.bridge_apis import (
     AIO,
     BLOCKING,
     PATIENCE,

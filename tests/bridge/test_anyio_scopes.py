@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 import anyio
 import pytest
 
-from tests.bridge.using import AIO, PATIENCE, cancel, in_face, running, until, write
+from tests.support.bridge_apis import AIO, PATIENCE, cancel, in_face, running, until, write
 from trio_extreme import STOP, MemoryCheckpoints, SqliteCheckpoints, aio
 
 

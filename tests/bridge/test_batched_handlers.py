@@ -5,9 +5,9 @@ from contextvars import ContextVar
 
 import pytest
 
-from tests.bridge.using import until, write
-from tests.checkpoints.drivers import DRIVERS, replicas
+from tests.support.bridge_apis import until, write
 from tests.support.checkpoint_texts import without_id
+from tests.support.drivers import DRIVERS, replicas
 from trio_extreme import STOP, MemoryCheckpoints, Retry, Skip
 from trio_extreme.bridge.calls import Callback
 from trio_extreme.testing.threaded import serve_event_store

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.bridge.using import cancel, compute, in_face
+from tests.support.bridge_apis import cancel, compute, in_face
 from tests.support.helpers import new_events
 from trio_extreme import Connected, Settings, aio
 

@@ -4,7 +4,7 @@ import asyncio
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
-from tests.bridge.using import PATIENCE, in_face, until, write
+from tests.support.bridge_apis import PATIENCE, in_face, until, write
 from trio_extreme import STOP, MemoryCheckpoints, aio
 
 

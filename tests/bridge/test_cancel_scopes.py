@@ -9,7 +9,7 @@ from math import nan
 
 import pytest
 
-from tests.bridge.using import BLOCKING, PATIENCE, handled_by, in_thread, store_for, wait_until, write
+from tests.support.bridge_apis import BLOCKING, PATIENCE, handled_by, in_thread, store_for, wait_until, write
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.systems import needs_signals, require
 from trio_extreme import STOP, ConnectionClosed, InvalidArgument, ListenerState, MemoryCheckpoints, blocking

@@ -9,7 +9,7 @@ from math import inf
 import pytest
 import trio
 
-from tests.bridge.using import AIO, PATIENCE, cancel, handled_by, in_face, store_for, until, wait_until, write
+from tests.support.bridge_apis import AIO, PATIENCE, cancel, handled_by, in_face, store_for, until, wait_until, write
 from tests.support.helpers import new_events
 from trio_extreme import STOP, Handlers, MemoryCheckpoints, Retry, StreamNotFound, aio
 from trio_extreme.bridge.on_asyncio import AsyncioCall

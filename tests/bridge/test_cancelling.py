@@ -7,8 +7,8 @@ from random import Random
 import anyio
 import pytest
 
-from tests.aggregates.accounts import TYPES, Account, Deposited, evolve
-from tests.bridge.using import (
+from tests.support.accounts import TYPES, Account, Deposited, evolve
+from tests.support.bridge_apis import (
     AIO,
     cancel,
     handled_by,

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 import pytest
 import trio
 
-from tests.bridge.using import AIO, BLOCKING, handled_by, in_face, opened, running, until, write
+from tests.support.bridge_apis import AIO, BLOCKING, handled_by, in_face, opened, running, until, write
 from trio_extreme import STOP, CheckpointError, EventTypes, NewEvent, Retry, Skip, SqliteCheckpoints, blocking
 from trio_extreme.bridge.calls import Callback
 from trio_extreme.checkpoints import sqlite

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from tests.aggregates.accounts import TYPES, Account, deposit, evolve
-from tests.bridge.using import AIO, in_face, until
+from tests.support.accounts import TYPES, Account, deposit, evolve
+from tests.support.bridge_apis import AIO, in_face, until
 from trio_extreme import Connection, NewEvent, OutcomeUnknown, WrongExpectedVersion, aio
 from trio_extreme.wire.commands import Command
 

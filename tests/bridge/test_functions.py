@@ -10,8 +10,8 @@ import anyio
 import pytest
 import trio
 
-from tests.aggregates.accounts import TYPES, Account, Deposited, Overdrawn, deposit, evolve, withdraw
-from tests.bridge.using import (
+from tests.support.accounts import TYPES, Account, Deposited, Overdrawn, deposit, evolve, withdraw
+from tests.support.bridge_apis import (
     AIO,
     BLOCKING,
     PATIENCE,

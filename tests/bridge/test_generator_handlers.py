@@ -4,7 +4,7 @@ from functools import partial, wraps
 
 import pytest
 
-from tests.bridge.using import PATIENCE, handled_by, write
+from tests.support.bridge_apis import PATIENCE, handled_by, write
 from trio_extreme import InvalidArgument, MemoryCheckpoints, Skip, blocking
 
 

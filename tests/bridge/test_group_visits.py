@@ -6,7 +6,7 @@ from contextvars import ContextVar
 
 import pytest
 
-from tests.bridge.using import AIO, PATIENCE, in_face, opened, rest_of_group, running, until, write
+from tests.support.bridge_apis import AIO, PATIENCE, in_face, opened, rest_of_group, running, until, write
 from trio_extreme import STOP, NewEvent, Park, Retry, aio
 from trio_extreme.bridge.calls import Callback
 

@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from tests.bridge.using import PATIENCE, cancel, in_face, rest_of_group, wait_until, write
+from tests.support.bridge_apis import PATIENCE, cancel, in_face, rest_of_group, wait_until, write
 from tests.telemetry.conftest import spans
 from trio_extreme import (
     InvalidArgument,

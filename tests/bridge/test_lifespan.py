@@ -12,7 +12,7 @@ from starlette.applications import Starlette
 from starlette.responses import JSONResponse
 from starlette.routing import Route
 
-from tests.bridge.using import wait_until
+from tests.support.bridge_apis import wait_until
 from trio_extreme import MemoryCheckpoints, NewEvent, aio, blocking
 
 # Newer releases of Starlette prefer another HTTP client to httpx.

@@ -4,7 +4,7 @@ import threading
 
 import pytest
 
-from tests.bridge.using import in_face, opened, running, until
+from tests.support.bridge_apis import in_face, opened, running, until
 from trio_extreme import InvalidArgument, MemoryCheckpoints, NewEvent
 
 

@@ -2,7 +2,7 @@
 
 import threading
 
-from tests.bridge.using import handled_by, in_face, opened, running, until, write
+from tests.support.bridge_apis import handled_by, in_face, opened, running, until, write
 from trio_extreme import STOP, MemoryCheckpoints, Retry, Skip
 from trio_extreme.bridge.calls import Callback
 

@@ -8,8 +8,8 @@ import pytest
 import trio
 
 import trio_extreme
-from tests.aggregates.accounts import TYPES, Account, deposit, evolve
-from tests.bridge.using import AIO, BLOCKING, in_face, opened, running, start, trio_threads, until, write
+from tests.support.accounts import TYPES, Account, deposit, evolve
+from tests.support.bridge_apis import AIO, BLOCKING, in_face, opened, running, start, trio_threads, until, write
 from tests.support.helpers import assert_nothing_left, new_events
 from trio_extreme import (
     STOP,

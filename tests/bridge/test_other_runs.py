@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from tests.aggregates.accounts import accounts_on, deposit
+from tests.support.accounts import accounts_on, deposit
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
 from trio_extreme import ANY, START, FanoutListener, GroupListener, NewAppend, PersistentSettings, open_connection

@@ -4,8 +4,8 @@ from functools import wraps
 
 import pytest
 
-from tests.bridge.using import AIO, BLOCKING, in_face, opened
 from tests.support.apis import handle_until
+from tests.support.bridge_apis import AIO, BLOCKING, in_face, opened
 from tests.support.helpers import new_events
 from trio_extreme import MemoryCheckpoints
 from trio_extreme.testing.threaded import serve_event_store

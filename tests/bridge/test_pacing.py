@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.bridge.using import AIO, cancel, compute, in_face, until
+from tests.support.bridge_apis import AIO, cancel, compute, in_face, until
 from trio_extreme import aio
 from trio_extreme.bridge import pacing
 from trio_extreme.bridge.thread import TrioThread

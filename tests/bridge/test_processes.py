@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.bridge.using import NEVER_CLOSES, rest_of_group, write
+from tests.support.bridge_apis import NEVER_CLOSES, rest_of_group, write
 from tests.support.systems import needs_fork, needs_proc, needs_signals
 
 pytestmark = pytest.mark.slow

@@ -8,7 +8,7 @@ from contextvars import ContextVar
 
 import pytest
 
-from tests.bridge.using import PATIENCE, wait_until, write
+from tests.support.bridge_apis import PATIENCE, wait_until, write
 from trio_extreme import (
     ConnectFailed,
     InvalidArgument,

@@ -2,10 +2,10 @@
 
 import threading
 
-from tests.behaviours.test_index import TESTS, exists
 from tests.bridge.selection import LEFT_OUT, LISTED
 from tests.support.helpers import new_events
 from tests.support.listening import listen
+from tests.support.named_tests import TESTS, exists
 from trio_extreme import STOP
 
 

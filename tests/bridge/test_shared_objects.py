@@ -8,7 +8,7 @@ from itertools import groupby
 import pytest
 import trio
 
-from tests.bridge.using import in_face, opened, rest_of_group, write
+from tests.support.bridge_apis import in_face, opened, rest_of_group, write
 from tests.telemetry.conftest import spans
 from trio_extreme import AppendConflict, InvalidArgument, NewAppend, NewEvent, messages
 from trio_extreme.telemetry import instrument

@@ -6,7 +6,7 @@ import pickle
 import pytest
 import trio
 
-from tests.bridge.using import PATIENCE, handled_by, in_thread, write
+from tests.support.bridge_apis import PATIENCE, handled_by, in_thread, write
 from trio_extreme import STOP, FileCheckpoints, MemoryCheckpoints, SqliteCheckpoints, blocking
 from trio_extreme.checkpoints import run_blocking
 

@@ -8,7 +8,7 @@ from itertools import count
 import pytest
 import trio
 
-from tests.bridge.using import BLOCKING, PATIENCE, handled_by, in_thread, store_for, write
+from tests.support.bridge_apis import BLOCKING, PATIENCE, handled_by, in_thread, store_for, write
 from trio_extreme import STOP, CheckpointError, MemoryCheckpoints, aio, blocking
 
 # As with a real signal, an exception can come before a coroutine has started.

@@ -10,8 +10,8 @@ from queue import SimpleQueue
 import pytest
 import trio
 
-from tests.aggregates.accounts import TYPES, Account, deposit, evolve, withdraw
-from tests.bridge.using import PATIENCE, in_face, opened, start, trio_threads, until, wait_until, write
+from tests.support.accounts import TYPES, Account, deposit, evolve, withdraw
+from tests.support.bridge_apis import PATIENCE, in_face, opened, start, trio_threads, until, wait_until, write
 from tests.support.helpers import new_events
 from tests.support.systems import WINDOWS
 from trio_extreme import ANY, MemoryCheckpoints, NewEvent, aio

@@ -8,8 +8,8 @@ from opentelemetry import trace
 from opentelemetry.trace import StatusCode
 
 import trio_extreme
-from tests.aggregates.accounts import TYPES, Account, deposit, evolve
-from tests.bridge.using import PATIENCE, in_face, opened, rest_of_group, running, trio_threads, write
+from tests.support.accounts import TYPES, Account, deposit, evolve
+from tests.support.bridge_apis import PATIENCE, in_face, opened, rest_of_group, running, trio_threads, write
 from tests.support.helpers import new_events
 from tests.telemetry.conftest import spans
 from trio_extreme import STOP, InvalidArgument, MemoryCheckpoints, aio

@@ -4,7 +4,7 @@ import re
 
 import psycopg
 
-from tests.bridge.using import until
+from tests.support.bridge_apis import until
 from trio_extreme import DeadLetter, Park, Retry, Skip, Stop
 
 POLICIES = {

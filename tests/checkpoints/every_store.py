@@ -6,8 +6,8 @@ from contextlib import ExitStack, contextmanager
 import trio
 
 import trio_extreme
-from tests.bridge.using import AIO, PATIENCE
-from tests.checkpoints.drivers import DRIVERS, Own, Replica
+from tests.support.bridge_apis import AIO, PATIENCE
+from tests.support.drivers import DRIVERS, Own, Replica
 
 # The face of asyncio only awaits a statement, which works with Trio too.
 TRIO = Own(AIO)

@@ -5,8 +5,8 @@ from contextvars import ContextVar
 import sqlalchemy
 from sqlalchemy import orm, text
 
-from tests.bridge.using import AIO, BLOCKING
-from tests.checkpoints.drivers import Alchemy
+from tests.support.bridge_apis import AIO, BLOCKING
+from tests.support.drivers import Alchemy
 
 INSERT = text("INSERT INTO seen VALUES (:number)")
 SQLITE = Alchemy(BLOCKING, "pysqlite")

@@ -4,7 +4,7 @@ import asyncio
 from contextvars import ContextVar
 from dataclasses import dataclass
 
-from tests.checkpoints.own_stores import in_shops, shop
+from tests.support.own_stores import in_shops, shop
 from trio_extreme import EventTypes, NewEvent, Skip
 
 __all__ = ["shop"]

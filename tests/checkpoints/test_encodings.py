@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.checkpoints.drivers import each_driver, replicas
+from tests.support.drivers import each_driver, replicas
 from tests.support.postgres import query
 from trio_extreme import DeadLetter, NewEvent, blocking
 from trio_extreme.testing.threaded import serve_event_store

@@ -13,11 +13,11 @@ import trio
 from psycopg.conninfo import make_conninfo
 
 from benchmarks.postgres import ALONE, MANY, SHARED, compare
-from tests.checkpoints.models import ROOT, AlchemyModel, PostgresModel, until
 from tests.sessions.steps import TCP
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
 from tests.support.postgres import PASSWORD, query, running_postgres
+from tests.support.read_models import ROOT, AlchemyModel, PostgresModel, until
 from trio_extreme import CheckpointError, InvalidArgument, ListenerState, Park, PostgresCheckpoints, Skip
 from trio_extreme.checkpoints import DatabaseUnavailable
 from trio_extreme.embedded import open_node

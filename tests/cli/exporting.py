@@ -6,7 +6,7 @@ from unittest.mock import patch
 import trio
 
 from tests.cli.shell import TIMEOUT
-from tests.copying.helpers import read
+from tests.support.copying import read
 from trio_extreme import Connection, open_admin, open_connection
 
 

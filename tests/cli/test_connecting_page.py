@@ -9,8 +9,8 @@ import trio
 import trustme
 
 from tests.cli.shell import InThread, run
-from tests.documents.pages import read_page
 from tests.support.apis import each_api
+from tests.support.pages import read_page
 from trio_extreme import Credentials, MemoryCheckpoints, NewEvent, NotAuthenticated, Settings, open_connection
 from trio_extreme.embedded import User
 from trio_extreme.net.transport import default_context

@@ -1,6 +1,5 @@
 """`trio-extreme doctor`, `gossip` and `ping`."""
 
-import json
 import socket
 from unittest.mock import AsyncMock
 
@@ -8,6 +7,7 @@ import pytest
 
 from tests.cli.shell import run_on_terminal
 from tests.embedded.securing import make_tls_contexts
+from tests.support.command_line import last_message
 from trio_extreme.cli.shared.target import http_get
 
 
@@ -23,10 +23,6 @@ def url(server, user="", port=0, http_port=0):
 
 def steps(result):
     return {line["step"]: line["result"] for line in result.json_lines(result.code)}
-
-
-def last_message(result):
-    return json.loads(result.lines[-1])["says"]
 
 
 def test_all_steps_pass_on_a_healthy_node(cli, server):

@@ -6,8 +6,8 @@ from contextlib import ExitStack, contextmanager
 import pytest
 import trio
 
-from tests.bridge.using import wait_until
 from tests.cli.diagnosing import add_table, fail, warnings_of
+from tests.support.bridge_apis import wait_until
 from tests.support.postgres import PASSWORD, dsn, postgres, query
 from trio_extreme import DeadLetter, NewEvent, PostgresCheckpoints, blocking
 

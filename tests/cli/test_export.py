@@ -6,11 +6,8 @@ from uuid import UUID
 import pytest
 
 from tests.cli.shell import InThread, numbered, run_on_terminal
+from tests.support.command_line import exported
 from trio_extreme import Connection, NewEvent
-
-
-def exported(result):
-    return [f"{number}@{stream}" for number, stream in result.values("number", "stream")]
 
 
 def test_a_line_has_all_fields_of_an_event(cli, server):

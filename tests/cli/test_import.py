@@ -6,13 +6,8 @@ from uuid import UUID, uuid4
 import pytest
 
 from tests.cli.shell import Subprocess, run
-from tests.cli.test_whole_backups import EMPTY
+from tests.support.command_line import EMPTY, line
 from trio_extreme import NewEvent
-
-
-def line(number, **more):
-    members = {"stream": "people", "id": str(UUID(int=number + 1)), "type": "counted", "data": number}
-    return json.dumps(members | more) + "\n"
 
 
 def lines(count, first=0):

@@ -1,14 +1,12 @@
 """Events as JSON lines: printing and parsing keep every byte."""
 
 import json
-from uuid import uuid4
 
 import pytest
 from hypothesis import given, strategies as st
 
+from tests.support.command_line import content, recorded
 from trio_extreme.cli.shared.event_json import parse_event, to_exact_line
-from trio_extreme.model.events import JSON_CONTENT, RecordedEvent
-from trio_extreme.wire import schema
 
 JSON_VALUES = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False, allow_infinity=False) | st.text(),
@@ -23,25 +21,6 @@ JSON_BYTES = st.builds(
 )
 SPACES = st.sampled_from([b"", b" ", b"\n", b"\r\n", b"\t", b"\xef\xbb\xbf"])
 CONTENTS = st.binary(max_size=40) | st.builds(lambda *parts: b"".join(parts), SPACES, JSON_BYTES, SPACES)
-
-
-def recorded(data, metadata=b"", *, is_json, type="born"):
-    return RecordedEvent(
-        schema.EventRecord(
-            event_stream_id="people",
-            event_number=7,
-            event_id=uuid4().bytes_le,
-            event_type=type,
-            data_content_type=JSON_CONTENT if is_json else 0,
-            data=data,
-            metadata=metadata,
-            created=621_355_968_000_000_000,
-        )
-    )
-
-
-def content(event):
-    return event.type, event.id, event.data, event.metadata, event.is_json
 
 
 @given(data=CONTENTS, metadata=CONTENTS, is_json=st.booleans(), type=st.text(min_size=1, max_size=9))

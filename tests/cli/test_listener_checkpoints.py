@@ -8,11 +8,11 @@ from uuid import uuid4
 import pytest
 import trio
 
-from tests.bridge.using import wait_until
-from tests.cli.moving import settle
-from tests.cli.restoring import HOUR, database, only, protocol, shop, time_ago
 from tests.cli.shell import InThread, run, run_on_terminal
+from tests.support.bridge_apis import wait_until
+from tests.support.moves import settle
 from tests.support.postgres import dsn, postgres
+from tests.support.restored_shop import HOUR, database, only, protocol, shop, time_ago
 from trio_extreme import ALL, START, DeadLetter, FileCheckpoints, NewEvent, ReadModelVersion, blocking
 from trio_extreme.listeners.service import members, publishing
 

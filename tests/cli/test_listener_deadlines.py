@@ -5,7 +5,7 @@ from shlex import quote
 import pytest
 
 from tests.cli.shell import run_on_terminal
-from tests.listeners.deadlines.loans import (
+from tests.support.loans import (
     DAY,
     HOUR,
     START,

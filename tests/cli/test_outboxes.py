@@ -8,9 +8,9 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.bridge.using import wait_until
 from tests.cli.shell import run_on_terminal
-from tests.cli.test_listeners import here
+from tests.support.bridge_apis import wait_until
+from tests.support.command_line import here
 from trio_extreme import ANY, NewEvent, SqliteCheckpoints, StreamMetadata, aio, blocking
 from trio_extreme.browsing.views import Views
 from trio_extreme.listeners.outbox import turns

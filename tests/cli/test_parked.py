@@ -3,42 +3,11 @@
 import json
 
 import pytest
-import trio
 
 from tests.cli.shell import run, run_on_terminal
+from tests.support.command_line import listen, park
 from tests.support.listening import running
-from trio_extreme import ALL, STOP, Filter, Listener, MemoryCheckpoints, NewEvent, Park
-
-
-def listen(server, stream, until, *, bad=()):
-    """Handle a stream up to its event `until`, park the `bad` numbers, and return the handled events."""
-    handled = []
-
-    async def handle(event):
-        if event.checkpoint > until:
-            return STOP
-        if event.number in bad:
-            raise ValueError(f"no {event.number}")
-        handled.append((event.stream, event.number))
-        return None
-
-    async def follow(conn):
-        async with trio.open_nursery() as nursery:
-            listener = Listener(
-                conn, stream, handle, checkpoints=MemoryCheckpoints(), name="jobs", on_error=Park(f"{stream}-parked")
-            )
-            nursery.start_soon(listener.run)
-            await listener.reached(until)
-            nursery.cancel_scope.cancel()
-
-    server.call(follow)
-    return handled
-
-
-def park(server):
-    """Append five jobs, and park 1, 2 and 4."""
-    server.append("jobs", *[NewEvent.json("Asked", {"n": number}) for number in range(5)])
-    assert listen(server, "jobs", 4, bad=(1, 2, 4)) == [("jobs", 0), ("jobs", 3)]
+from trio_extreme import ALL, Filter, Listener, MemoryCheckpoints, NewEvent
 
 
 def test_parked_events_are_listed_with_their_errors(cli, server):

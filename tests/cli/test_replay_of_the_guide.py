@@ -2,9 +2,9 @@
 
 import re
 
-from tests.checkpoints.models import SETUP, SqliteModel, blocks_of
-from tests.documents.pages import read_page
 from tests.support.helpers import new_events
+from tests.support.pages import read_page
+from tests.support.read_models import SETUP, SqliteModel, blocks_of
 from trio_extreme import ALL, Filter, MemoryCheckpoints, Park, SqliteCheckpoints, blocking
 
 

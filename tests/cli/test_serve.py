@@ -5,7 +5,7 @@ import json
 import re
 import signal
 import socket
-from contextlib import closing, contextmanager
+from contextlib import closing
 from functools import partial
 from http.client import HTTPConnection, HTTPSConnection
 from unittest.mock import AsyncMock, Mock
@@ -15,19 +15,11 @@ from cryptography.hazmat.primitives import serialization
 
 from tests.cli.shell import InThread, Subprocess, run
 from tests.embedded.securing import make_tls_contexts, write_files
+from tests.support.command_line import serving
 from tests.support.systems import needs_signals
 from trio_extreme.embedded.versions import ALL_VERSIONS
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import encode_frame
-
-
-@contextmanager
-def serving(*options, port=("--port", "0")):
-    """Run `serve`, and yield its JSON line. Its standard error is added as `err` at the end."""
-    with InThread("serve", *port, *options) as command:
-        served = json.loads(command.wait_for("\n", command.stdout))
-        yield served
-        served["err"] = command.interrupt().err
 
 
 def fetch(port, path, context=None):

@@ -10,8 +10,8 @@ import psycopg
 import pytest
 import trio
 
-from tests.bridge.using import wait_until
 from tests.cli.shell import run, run_on_terminal
+from tests.support.bridge_apis import wait_until
 from tests.support.postgres import PASSWORD, dsn, find_programs, postgres
 from tests.support.versions import ITEMS, add_role, catch_up, shop
 from trio_extreme import blocking

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.sessions.scenario import client_tasks
-from tests.sessions.test_cancellation import cancel_at_each_step, check_all_quiet, fill
+from tests.support.cancelling import cancel_at_each_step, check_all_quiet, fill
 from tests.support.grpc_nodes import open_over_grpc
 from trio_extreme import ALL, START, Filter, NewAppend, NewEvent, PersistentSettings
 

@@ -4,8 +4,8 @@ import threading
 
 import pytest
 
-from tests.bridge.using import in_face, opened
 from tests.support.apis import each_api
+from tests.support.bridge_apis import in_face, opened
 from tests.telemetry.conftest import spans
 from trio_extreme import FrameTooLarge, InvalidArgument, NewAppend, NewEvent
 from trio_extreme.telemetry import instrument

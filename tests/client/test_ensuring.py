@@ -9,7 +9,7 @@ import pytest
 import trio
 import trustme
 
-from tests.admin.administering import http2_only
+from tests.support.administering import http2_only
 from tests.support.draining import drain_numbers
 from tests.support.grpc_nodes import open_over_grpc
 from tests.support.helpers import assert_nothing_left, new_events

@@ -3,8 +3,8 @@
 import pytest
 import trio
 
-from tests.bridge.using import wait_until
 from tests.support.apis import each_api
+from tests.support.bridge_apis import wait_until
 from tests.support.group_users import ADMIN, connected, each_protocol, restart, shown_settings
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, running

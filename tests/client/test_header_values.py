@@ -5,7 +5,7 @@ import traceback
 import pytest
 import trio
 
-from tests.http2.peer import Peer
+from tests.support.http2_peer import Peer
 from trio_extreme import Credentials, InvalidArgument, NewEvent, NotAuthenticated, Settings, open_admin, open_connection
 from trio_extreme.embedded import open_node
 from trio_extreme.embedded.network.memory import memory_connection

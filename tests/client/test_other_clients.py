@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from tests.copying.helpers import consume, events
+from tests.support.copying import consume, events
 from tests.support.other_clients import ODD_MEMBERS, store_metadata, stored_metadata, unchecked
 from trio_extreme import ALL, END, START, Acl, Credentials, Filter, InvalidArgument, NewEvent, PersistentSettings
 

@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from tests.bridge.conftest import server, settings
-from tests.bridge.using import in_face, opened
 from tests.support.apis import each_api
+from tests.support.bridge_apis import in_face, opened
 from tests.support.helpers import new_events
 from trio_extreme import (
     ANY,

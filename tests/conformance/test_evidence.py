@@ -8,7 +8,7 @@ import pytest
 
 from tests.conformance.pages import PageRecording
 from tests.conformance.recorded import VERSIONS, load
-from tests.conformance.test_recordings import find_differences, unexpected
+from tests.support.recorded_differences import find_differences, unexpected
 from trio_extreme.embedded.versions import ALL_VERSIONS, SEEN, SOURCES, ServerVersion, find_version
 
 HINTS = get_type_hints(ServerVersion, include_extras=True)

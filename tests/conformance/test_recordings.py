@@ -1,15 +1,14 @@
 """The recordings of real servers, read by the client's wire, and replayed into the embedded node."""
 
 import re
-import tomllib
-from pathlib import Path
 
 import pytest
 
-from tests.conformance.compare import as_json, differences
-from tests.conformance.pages import PageRecording, page_recordings, replay_pages
+from tests.conformance.compare import as_json
+from tests.conformance.pages import page_recordings
 from tests.conformance.recorded import VERSIONS, load, scenarios
-from tests.conformance.replay import CLUSTERED, own_ids, own_streams, recorded_conversation, replay
+from tests.conformance.replay import CLUSTERED
+from tests.support.recorded_differences import EXCEPTIONS, exceptions_of, find_differences, unexpected
 from trio_extreme.errors import ProtocolError
 from trio_extreme.model.values import Credentials
 from trio_extreme.wire.commands import MESSAGES, Command, decode_payload
@@ -17,19 +16,7 @@ from trio_extreme.wire.framing import AUTHENTICATED, decode_credentials, encode_
 
 pytestmark = pytest.mark.slow
 
-HERE = Path(__file__).parent
 RECORDINGS = [load(version, scenario) for version in VERSIONS for scenario in scenarios(version)]
-EXCEPTIONS = tomllib.loads((HERE / "cannot_match.toml").read_text(encoding="utf-8")).get("exception", [])
-
-TIMINGS = {
-    "5.0.11-not_ready_scavenge": {"lateness": 0.015},
-    "5.0.11-subscribe_all": {"phase": 0.0, "lateness": 0.008},
-    "5.0.11-persistent_consume": {"phase": 0.5},
-    "20.10-persistent_consume": {"phase": 0.5},
-    "22.10-persistent_consume": {"phase": 0.5},
-}
-"""Servers check their groups every second and each connection every two. Recordings do not show the phase of these
-timers, so any phase is valid. These recordings need a different one than the default of `replay`."""
 
 
 @pytest.mark.parametrize("version", VERSIONS)
@@ -75,29 +62,11 @@ def without_prefixes(value):
     return re.sub(r"^[A-Za-z_]+__", "", value) if isinstance(value, str) else value
 
 
-def exceptions_of(name):
-    """Return the known differences of a conversation."""
-    return [exception["difference"] for exception in EXCEPTIONS if name in exception["conversations"]]
-
-
-def unexpected(name, found):
-    """Return the differences that cannot_match.toml does not list."""
-    return [one for one in found if not any(re.search(known, one) for known in exceptions_of(name))]
-
-
 def check_differences(name, found):
     """Fail for each difference that cannot_match.toml does not list, and for each that it lists and is not there."""
     for known in exceptions_of(name):
         assert any(re.search(known, one) for one in found), f"take {name} out of cannot_match.toml: {known} matches"
     assert unexpected(name, found) == []
-
-
-async def find_differences(recording, path=None):
-    if isinstance(recording, PageRecording):
-        return await replay_pages(recording)
-    ours = await replay(recording, path, **TIMINGS.get(str(recording), {}))
-    theirs = recorded_conversation(recording)
-    return differences(theirs, ours, own_streams=own_streams(recording), own_ids=own_ids(recording))
 
 
 @pytest.mark.parametrize("recording", [*RECORDINGS, *page_recordings()], ids=str)

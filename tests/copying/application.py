@@ -12,7 +12,7 @@ from uuid import UUID
 
 import trio
 
-from tests.copying.helpers import EAGER, read
+from tests.support.copying import EAGER, read
 from trio_extreme import (
     ALL,
     ANY,

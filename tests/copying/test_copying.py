@@ -5,7 +5,7 @@ import json
 import pytest
 import trio
 
-from tests.copying.helpers import events
+from tests.support.copying import events
 from tests.support.rights import store_default_acl
 from trio_extreme import (
     ANY,

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.copying.conftest import Clock, Servers
-from tests.copying.helpers import consume, events, log, read
+from tests.support.copying import consume, events, log, read
 from trio_extreme import ANY, CopyStopped, NewEvent, StreamDeleted, StreamMetadata, open_connection
 from trio_extreme.embedded import open_node, run_inline
 

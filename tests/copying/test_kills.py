@@ -6,7 +6,7 @@ from random import Random
 import pytest
 import trio
 
-from tests.copying.helpers import shown
+from tests.support.copying import shown
 from trio_extreme import ANY, Acl, NewEvent, StreamMetadata, TrioExtremeError, open_connection
 from trio_extreme.copying import find_differences, open_copier
 from trio_extreme.embedded import open_node

@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from tests.copying.helpers import events, log, scavenge, shown
+from tests.support.copying import events, log, scavenge, shown
 from trio_extreme import ANY, Connection, NewEvent, StreamMetadata, open_connection, open_copier
 
 pytestmark = pytest.mark.slow

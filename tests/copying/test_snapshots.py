@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.aggregates.accounts import Account, Deposited, changes_in, deposit, warnings_in
-from tests.aggregates.snapshots import Jobs, snapshots_of, stored_in
-from tests.copying.helpers import scavenge
+from tests.support.accounts import Account, Deposited, changes_in, deposit, warnings_in
+from tests.support.copying import scavenge
+from tests.support.snapshots import Jobs, snapshots_of, stored_in
 from trio_extreme import Acl, Filter, NewEvent
 
 pytestmark = pytest.mark.slow

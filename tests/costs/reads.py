@@ -6,7 +6,7 @@ from math import inf
 
 import trio
 
-from tests.costs.link import open_shared_link
+from tests.support.shared_link import open_shared_link
 from trio_extreme import Filter, NewAppend, NewEvent, Settings, open_connection
 from trio_extreme.embedded import open_node
 

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.reading.test_links import fill, over_link, read, round_trips
+from tests.support.link_reads import fill, over_link, read, round_trips
 from trio_extreme import Aggregates, EventTypes, NewEvent
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")

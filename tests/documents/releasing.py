@@ -1,4 +1,4 @@
-"""Fixtures and helpers that save, load and drop the releases of the service in versioned.py."""
+"""Fixtures and helpers that save, load and drop the releases of tests/support/versioned_service.py."""
 
 import asyncio
 import re
@@ -12,9 +12,9 @@ from tempfile import mkdtemp
 import pytest
 
 from tests.cli import shell
-from tests.documents.versioned import NUMBER, PSYCOPG, Release
-from tests.examples.processes import TIMEOUT
-from tests.examples.shop import edited_files, save
+from tests.support.example_processes import TIMEOUT
+from tests.support.example_shop import edited_files, save
+from tests.support.versioned_service import NUMBER, PSYCOPG, Release
 
 ITEM = re.compile(r'\["item"\]|body\.item')
 UPPER_CASE = (ITEM, r"\g<0>.upper()")

@@ -11,7 +11,7 @@ from urllib.parse import unquote
 import pytest
 from playwright.sync_api import sync_playwright
 
-from tests.documents.pages import MANUAL, ROOT
+from tests.support.pages import MANUAL, ROOT
 
 COUNT_CLIPPED = "blocks => blocks.filter(block => block.scrollWidth > block.clientWidth + 1).length"
 

@@ -9,10 +9,10 @@ import pytest
 import trio
 from pydantic import BaseModel
 
-from tests.checkpoints.models import SqliteModel
-from tests.documents.pages import ROOT, read_page
-from tests.documents.versioned import block_with, edited
+from tests.support.pages import ROOT, read_page
+from tests.support.read_models import SqliteModel
 from tests.support.two_replicas import service
+from tests.support.versioned_service import block_with, edited
 from trio_extreme import (
     START,
     Aggregates,

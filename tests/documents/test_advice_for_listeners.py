@@ -11,7 +11,7 @@ from dataclasses import make_dataclass, replace
 import pytest
 import trio
 
-from tests.listeners.dead_letters.bank import ACCOUNTS
+from tests.support.bank import ACCOUNTS
 from tests.support.listening import running
 from tests.support.postgres import dsn, postgres
 from tests.support.two_replicas import postgres_service, service

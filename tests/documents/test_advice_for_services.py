@@ -6,12 +6,12 @@ from functools import partial
 
 import pytest
 
-from tests.checkpoints.drivers import DRIVERS, handlers_of
-from tests.documents.test_repairs import recipe
-from tests.documents.versioned import block_with, edited, run_command
-from tests.listeners.dead_letters.bank import SETUP
+from tests.support.bank import SETUP
+from tests.support.drivers import DRIVERS, handlers_of
+from tests.support.page_examples import recipe
 from tests.support.postgres import dsn, postgres, query
 from tests.support.two_replicas import Service, postgres_service, service
+from tests.support.versioned_service import block_with, edited, run_command
 from trio_extreme import START, Handlers, NewEvent, PostgresCheckpoints, ReadModelVersion, aio, blocking, run_listeners
 
 __all__ = ["dsn", "postgres", "postgres_service", "service"]

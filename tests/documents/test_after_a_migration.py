@@ -8,11 +8,11 @@ from functools import partial
 import pytest
 import trio
 
-from tests.checkpoints.models import SqliteModel
 from tests.cli.shell import PROGRAM
-from tests.copying.helpers import scavenge
-from tests.documents.pages import read_page
+from tests.support.copying import scavenge
+from tests.support.pages import read_page
 from tests.support.postgres import dsn, find_programs, postgres, query
+from tests.support.read_models import SqliteModel
 from trio_extreme import (
     ALL,
     ANY,

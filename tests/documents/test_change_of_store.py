@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.checkpoints.drivers import DRIVERS, replicas
+from tests.support.drivers import DRIVERS, replicas
 from tests.support.helpers import new_events
 from tests.support.postgres import dsn, postgres, query
 from trio_extreme import END, START, ListenerState, PostgresCheckpoints, SqliteCheckpoints, blocking

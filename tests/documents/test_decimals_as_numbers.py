@@ -8,7 +8,7 @@ from typing import Annotated
 import pydantic
 import pytest
 
-from tests.documents.pages import read_page
+from tests.support.pages import read_page
 from trio_extreme import EventTypes, InvalidArgument, NewEvent, open_admin
 from trio_extreme.embedded import open_node
 

@@ -3,8 +3,8 @@
 import pytest
 
 from tests.documents.releasing import _environment, load, release, run
-from tests.documents.versioned import DJANGO, PSYCOPG, SQLALCHEMY, STORE, block_with
 from tests.support.postgres import dsn, postgres
+from tests.support.versioned_service import DJANGO, PSYCOPG, SQLALCHEMY, STORE, block_with
 from trio_extreme import NewEvent
 from trio_extreme.testing import aio, check_listener
 

@@ -1,6 +1,5 @@
 """The recipe of docs/guides/personal-data.md for deleting a stream, with the page's own handlers, for each source."""
 
-import re
 import sqlite3
 from contextlib import asynccontextmanager, closing
 from functools import partial
@@ -9,7 +8,7 @@ from typing import NamedTuple
 import pytest
 import trio
 
-from tests.documents.pages import read_page
+from tests.support.erasure_recipe import ON_ALL, ON_CATEGORY, SETUP, handlers_of
 from tests.support.listening import running
 from tests.support.postgres import dsn, postgres, query
 from trio_extreme import (
@@ -17,7 +16,6 @@ from trio_extreme import (
     ANY,
     DeadLetter,
     Filter,
-    Handlers,
     InvalidArgument,
     Listener,
     NewEvent,
@@ -30,12 +28,7 @@ from trio_extreme.testing import open_scratch_db, recorded
 
 __all__ = ["dsn", "postgres"]
 
-ON_ALL, ON_CATEGORY, *_ = re.findall(r"```py(?:thon)?\n(.*?)```", read_page("personal-data"), re.DOTALL)
 
-SETUP = """
-    CREATE TABLE IF NOT EXISTS profiles (stream TEXT PRIMARY KEY, name TEXT);
-    CREATE TABLE IF NOT EXISTS loans (stream TEXT PRIMARY KEY, profile TEXT)
-"""
 PEOPLE = [f"profile-{number}" for number in range(6)]
 ERASED = PEOPLE[:4]
 KEPT = PEOPLE[4:]
@@ -98,25 +91,6 @@ def database(request, tmp_path):
         return Database(SqliteCheckpoints(tmp_path / "library.db", setup=SETUP), query_file, "?", *rest)
     address = request.getfixturevalue("dsn")
     return Database(PostgresCheckpoints(address, setup=SETUP), partial(query, address), "%s", *rest)
-
-
-def handlers_of(code, mark, *, gets_loans=True):
-    """Return the handlers of the page, and those of the other events, which follow its second step."""
-    names = {"handlers": Handlers()}
-    exec(code, names)  # noqa: S102 - our own guide
-    handlers = names["handlers"]
-
-    @handlers.on("Named")
-    async def named(event, db):
-        await db.execute("INSERT INTO profiles VALUES (%s, %s)".replace("%s", mark), [event.stream, event.json()])
-
-    async def lent(event, db):
-        await db.execute("DELETE FROM loans WHERE stream = %s".replace("%s", mark), [event.stream])
-        await db.execute("INSERT INTO loans VALUES (%s, %s)".replace("%s", mark), [event.stream, event.json()])
-
-    if gets_loans:
-        handlers.on("Lent")(lent)
-    return handlers
 
 
 class Library:

@@ -11,7 +11,7 @@ from importlib.metadata import distribution
 import pytest
 from packaging.requirements import Requirement
 
-from tests.documents.pages import ROOT, read_page
+from tests.support.pages import ROOT, read_page
 from tests.support.systems import needs_symlinks
 
 pytestmark = [pytest.mark.slow, needs_symlinks]

@@ -11,7 +11,7 @@ from textwrap import dedent, indent
 
 import pytest
 
-from tests.documents.pages import PAGES, ROOT, read_page
+from tests.support.pages import PAGES, ROOT, read_page
 
 WITH_EXAMPLES = [page for page in PAGES if "api" not in (page.stem, page.parent.name)]
 """The blocks of the reference are signatures."""

@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from tests.documents.pages import ROOT, read_page
+from tests.support.pages import ROOT, read_page
 from trio_extreme import Listener, SqliteCheckpoints
 from trio_extreme.model.warning_codes import with_code
 from trio_extreme.testing.threaded import serve_event_store

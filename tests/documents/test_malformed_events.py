@@ -6,7 +6,7 @@ from uuid import UUID
 
 import pytest
 
-from tests.documents.pages import read_page
+from tests.support.pages import read_page
 from trio_extreme import (
     Aggregates,
     EventTypes,

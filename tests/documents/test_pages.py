@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 import trio_extreme
-from tests.documents.pages import MANUAL, PAGES, ROOT, read_page
 from tests.released.programs import COMMITS
+from tests.support.pages import MANUAL, PAGES, ROOT, read_page
 from trio_extreme import Acl, PersistentSettings, Settings, StreamMetadata, TrioExtremeError
 from trio_extreme.embedded import open_cluster, open_node
 from trio_extreme.embedded.versions import ALL_VERSIONS

@@ -10,9 +10,9 @@ import pytest
 import trio
 
 import trio_extreme
-from tests.aggregates.accounts import changes_in, deposit, warnings_in
-from tests.aggregates.snapshots import EVERY, Jobs, append_ones, snapshots_of, stored_in, take_snapshot
-from tests.documents.versioned import block_with, edited
+from tests.support.accounts import changes_in, deposit, warnings_in
+from tests.support.snapshots import EVERY, Jobs, append_ones, snapshots_of, stored_in, take_snapshot
+from tests.support.versioned_service import block_with, edited
 from trio_extreme import (
     ALL,
     START,

@@ -14,10 +14,10 @@ from types import ModuleType
 
 import pytest
 
-from tests.checkpoints.drivers import DRIVERS, handlers_of
-from tests.checkpoints.models import blocks_of
-from tests.documents import test_erasure as erasure
+from tests.support import erasure_recipe as erasure
+from tests.support.drivers import DRIVERS, handlers_of
 from tests.support.postgres import dsn, postgres, query
+from tests.support.read_models import blocks_of
 from trio_extreme import ALL, DeadLetter, Handlers, InvalidArgument, Listener, NewEvent, Retry, SqliteCheckpoints
 from trio_extreme.testing import aio, blocking, check_listener, open_scratch_db, recorded
 

@@ -7,9 +7,9 @@ import pytest
 import trio
 
 from tests.cli.shell import PROGRAM
-from tests.documents.versioned import block_with, edited, run_command
 from tests.support.helpers import new_events
 from tests.support.postgres import dsn, postgres, query
+from tests.support.versioned_service import block_with, edited, run_command
 from trio_extreme import ALL, DeadLetter, Filter, Listener, PostgresCheckpoints, run_listeners
 
 __all__ = ["dsn", "postgres"]

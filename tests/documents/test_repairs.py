@@ -5,10 +5,10 @@ import re
 import pytest
 import trio
 
-from tests.checkpoints.models import blocks_of
-from tests.documents.pages import read_page
 from tests.support.helpers import new_events
 from tests.support.listening import listen, running
+from tests.support.page_examples import recipe
+from tests.support.pages import read_page
 from tests.support.postgres import dsn, postgres, query
 from tests.support.two_replicas import service
 from trio_extreme import ALL, START, Filter, Handlers, Listener, NewEvent, PostgresCheckpoints
@@ -31,12 +31,6 @@ async def write_and_handle(conn, store, *streams):
     listener = Listener(conn, ALL, add_item, filter=Filter.by_stream("order-"), checkpoints=store, name="items")
     async with running(listener):
         await listener.reached(await conn.head())
-
-
-def recipe(name, **names):
-    (source,) = [code for code in blocks_of("in-place-changes", "python") if f"def {name}" in code]
-    exec(source, names)  # noqa: S102 - our own guide
-    return names[name]
 
 
 @pytest.fixture

@@ -1,29 +1,17 @@
 """The listener of docs/operations/partitions.md, on a server that other programs use too."""
 
-import sys
-from types import ModuleType
-
 import pytest
 import trio
 
-from tests.checkpoints.models import blocks_of
+from tests.support.page_examples import sales
 from tests.support.postgres import dsn, postgres
+from tests.support.read_models import blocks_of
 from trio_extreme import NewEvent, open_connection, run_listeners
 from trio_extreme.embedded import open_node
 
-__all__ = ["dsn", "postgres"]
+__all__ = ["dsn", "postgres", "sales"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.postgres]
-
-
-@pytest.fixture
-def sales(dsn, monkeypatch):
-    module = ModuleType("sales")
-    monkeypatch.setenv("DATABASE_URL", dsn)
-    monkeypatch.setitem(sys.modules, "sales", module)
-    (program,) = [block for block in blocks_of("read-models", "python") if "DATABASE_URL" in block]
-    exec(program, vars(module))  # noqa: S102 - an example of the manual
-    return module
 
 
 async def test_the_strict_handlers_get_no_events_of_other_programs(sales):

@@ -8,10 +8,10 @@ from random import Random
 import pytest
 import trio
 
-from tests.checkpoints.models import blocks_of
-from tests.documents.pages import read_page
-from tests.documents.test_replicas import sales
+from tests.support.page_examples import sales
+from tests.support.pages import read_page
 from tests.support.postgres import dsn, postgres
+from tests.support.read_models import blocks_of
 from trio_extreme import ALL, Filter, Listener, NewAppend, NewEvent, run_listeners
 from trio_extreme.testing import check_listener
 

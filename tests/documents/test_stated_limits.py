@@ -5,13 +5,13 @@ from functools import partial
 import pytest
 import trio
 
-from tests.aggregates.accounts import Deposited, accounts_on, changes_in
-from tests.checkpoints.models import SqliteModel
-from tests.documents.versioned import block_with, edited
-from tests.examples.processes import TIMEOUT, running, url_of
-from tests.listeners.dead_letters.bank import TABLE
+from tests.support.accounts import Deposited, accounts_on, changes_in
+from tests.support.bank import TABLE
+from tests.support.example_processes import TIMEOUT, running, url_of
 from tests.support.postgres import PASSWORD, dsn, postgres
+from tests.support.read_models import SqliteModel
 from tests.support.two_replicas import postgres_service, service
+from tests.support.versioned_service import block_with, edited
 from trio_extreme import CheckpointError, Filter, NewEvent, PostgresCheckpoints, blocking, run_listeners
 
 __all__ = ["dsn", "postgres", "postgres_service", "service"]

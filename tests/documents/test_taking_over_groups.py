@@ -8,10 +8,11 @@ import threading
 from collections import Counter
 from contextlib import ExitStack, closing, contextmanager, suppress
 
+import kurrentdbclient as official
 import pytest
 
-from tests.documents.pages import read_page
-from tests.documents.test_taking_over import in_thread, official, wait_until
+from tests.support.official_client import in_thread, wait_until
+from tests.support.pages import read_page
 from trio_extreme import ALL, Filter, NewEvent, SqliteCheckpoints, aio, blocking
 from trio_extreme.testing import serve_event_store
 

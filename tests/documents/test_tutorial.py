@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.restoring import block_with as restore_block_with
-from tests.documents.pages import ROOT, read_page
-from tests.examples.processes import TIMEOUT, running
-from tests.examples.shop import save
+from tests.support.example_processes import TIMEOUT, running
+from tests.support.example_shop import save
+from tests.support.pages import ROOT, read_page
 from tests.support.postgres import dsn, free_port, postgres, query
+from tests.support.restored_shop import block_with as restore_block_with
 
 __all__ = ["dsn", "postgres"]
 

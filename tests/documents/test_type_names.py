@@ -3,7 +3,7 @@
 import re
 from dataclasses import dataclass
 
-from tests.documents.pages import read_page
+from tests.support.pages import read_page
 from trio_extreme import EventTypes, Handlers
 from trio_extreme.testing import recorded
 

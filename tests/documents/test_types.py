@@ -7,10 +7,10 @@ from importlib.util import find_spec
 
 import pytest
 
-from tests.documents.pages import MANUAL, ROOT
-from tests.documents.test_examples import examples_of, in_template
-from tests.documents.versioned import DJANGO, block_with, with_sqlalchemy
-from tests.examples.shop import FILES, save
+from tests.support.example_shop import FILES, save
+from tests.support.page_examples import examples_of, in_template
+from tests.support.pages import MANUAL, ROOT
+from tests.support.versioned_service import DJANGO, block_with, with_sqlalchemy
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(find_spec("mypy") is None, reason="mypy is in the group `check`")]
 

@@ -3,11 +3,11 @@
 import psycopg
 import pytest
 
-from tests.bridge.using import wait_until
 from tests.cli.shell import run
-from tests.documents.pages import read_page
-from tests.documents.versioned import edited
+from tests.support.bridge_apis import wait_until
+from tests.support.pages import read_page
 from tests.support.postgres import dsn, postgres
+from tests.support.versioned_service import edited
 from tests.support.versions import PATIENCE, SETUP, add_role, catch_up, shop
 from trio_extreme import DeadLetter, PostgresCheckpoints, blocking
 from trio_extreme.testing.blocking import open_scratch_db

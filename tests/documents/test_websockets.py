@@ -12,7 +12,7 @@ from types import ModuleType
 
 import pytest
 
-from tests.documents.pages import read_page
+from tests.support.pages import read_page
 from trio_extreme import ANY, NewEvent, StreamDeleted, aio
 
 pytestmark = pytest.mark.slow

@@ -13,8 +13,8 @@ import trio
 from wsproto import ConnectionType, WSConnection
 from wsproto.events import AcceptConnection, Request
 
-from tests.documents.versioned import block_with
-from tests.examples.processes import TIMEOUT, serving
+from tests.support.example_processes import TIMEOUT, serving
+from tests.support.versioned_service import block_with
 from trio_extreme import NewEvent, blocking, open_connection
 
 pytestmark = pytest.mark.slow

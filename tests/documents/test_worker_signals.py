@@ -10,8 +10,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.documents.pages import ROOT, read_page
 from tests.support.helpers import new_events
+from tests.support.pages import ROOT, read_page
 from tests.support.systems import needs_signals
 from trio_extreme import blocking
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.copying.helpers import consume, events, types
+from tests.support.copying import consume, events, types
 from tests.support.other_clients import store_metadata, unchecked
 from trio_extreme import START, Filter, PersistentSettings, TrioExtremeError, open_admin
 

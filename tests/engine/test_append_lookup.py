@@ -5,7 +5,7 @@ from typing import NamedTuple
 import pytest
 from hypothesis import given, strategies as st
 
-from tests.tcp.coding import payload_of, read_answer
+from tests.support.tcp_coding import payload_of, read_answer
 from trio_extreme.engine.append_lookup import MAX_BYTES, MAX_EVENTS, OLD_EVENTS, AppendLookup
 from trio_extreme.errors import ProtocolError, StreamNotFound
 from trio_extreme.wire import schema

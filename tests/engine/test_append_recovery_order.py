@@ -4,11 +4,11 @@ import pytest
 import trio
 
 from tests.engine.scripting import READ, SEARCH, WRITE, finish, serve, start
-from tests.engine.test_append_recovery_waiting import answer_no_stream
 from tests.support.answers import Written, not_written, page
 from tests.support.helpers import assert_nothing_left
 from tests.support.lost import AT_ONCE, MUCH_LATER, asked, lose, open_over, settle
 from tests.support.peer import Network, Peer
+from tests.support.scripted_nodes import answer_no_stream
 from tests.support.serving import OPS
 from trio_extreme import ANY, ConnectionClosed, NewEvent, OperationTimedOut, OutcomeUnknown, open_connection
 from trio_extreme.engine.append_recovery import MAX_SEARCHES

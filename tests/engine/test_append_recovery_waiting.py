@@ -6,9 +6,9 @@ import trio
 from tests.engine.scripting import NOT_READY, READ_DONE, SEARCH, WRITE, finish, serve, stored, streams
 from tests.support.answers import NotHandled, Written, event_read, not_written, page, written
 from tests.support.helpers import assert_nothing_left, new_events
-from tests.support.kinds import NO_STREAM_YET
 from tests.support.lost import AT_ONCE, asked, lose, not_handled_by, open_over, settle
 from tests.support.peer import ANONYMOUS, Call, Peer
+from tests.support.scripted_nodes import answer_no_stream
 from trio_extreme import OutcomeUnknown, WriteResult, WrongExpectedVersion
 from trio_extreme.engine.pending import RETRY_DELAY
 from trio_extreme.wire.commands import Command
@@ -23,10 +23,6 @@ async def append(nursery, conn, peer, stream="s", **options):
     call = Call(nursery, conn.append, stream, new_events(1), **options)
     await peer.receive(WRITE)
     return call
-
-
-def answer_no_stream(peer, request):
-    peer.reply(request, NO_STREAM_YET[1])
 
 
 # --- shared searches

@@ -1,17 +1,16 @@
 """Choosing a node of a cluster, with seeds that answer, fail, hang or are wrong."""
 
-import json
 import re
 import socket
-from contextlib import suppress
 from random import Random
 
 import pytest
 import trio
 import trio.testing
 
-from tests.engine.scripting import NOT_AUTHENTICATED, answering_ping, fail_to_open
+from tests.engine.scripting import fail_to_open
 from tests.support.peer import Peer
+from tests.support.scripted_nodes import HOSTILE, THREE, Names, Web, answer, gossip, refusing
 from trio_extreme import (
     Connected,
     ConnectFailed,
@@ -21,64 +20,12 @@ from trio_extreme import (
     Settings,
     open_connection,
 )
-from trio_extreme.engine.gossip import MAX_GOSSIP
 from trio_extreme.engine.nodes import Discovery
 from trio_extreme.tcp.transport import TcpTransport
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 SEEDS = Settings(nodes=["s1", "s2", "s3"])
-_HEAD = "HTTP/1.1 {} X\r\ncontent-length: {}\r\n{}\r\n"
-
-
-def gossip(*members):
-    """A document, of (state, host, port) and whether it is alive."""
-    listed = [
-        {"state": state, "isAlive": (*rest, True)[0], "externalTcpIp": host, "externalTcpPort": port}
-        for state, host, port, *rest in members
-    ]
-    return json.dumps({"members": listed, "serverIp": "x", "serverPort": 1}).encode()
-
-
-def answer(body, status=200, headers=""):
-    return _HEAD.format(status, len(body), headers).encode() + body
-
-
-THREE = gossip(("Slave", "n1", 1113), ("Master", "n2", 1113), ("Slave", "n3", 1113))
-
-
-class Web:
-    """A network of seeds with scripted answers, and of nodes that accept connections."""
-
-    def __init__(self, nursery, seeds, nodes=None):
-        self._nursery = nursery
-        #: The answer of each seed: bytes, an error instead of a connection, or None for silence.
-        self.seeds = seeds
-        #: A peer, or an error.
-        self.nodes = nodes or {}
-        self.log = []
-
-    async def connect(self, host, port):
-        await trio.lowlevel.checkpoint()
-        self.log.append(host)
-        outcome = self.nodes.get(host, self.seeds.get(host, OSError(f"no {host}")))
-        if isinstance(outcome, list):
-            outcome = outcome.pop(0) if len(outcome) > 1 else outcome[0]
-        if isinstance(outcome, Exception):
-            raise outcome
-        if isinstance(outcome, Peer):
-            return outcome.stream
-        ours, theirs = trio.testing.memory_stream_pair()
-        self._nursery.start_soon(self._serve, theirs, outcome)
-        return ours
-
-    async def _serve(self, stream, outcome):
-        async with stream:
-            with suppress(trio.BrokenResourceError):
-                await stream.receive_some()
-                if outcome is None:
-                    await trio.sleep_forever()
-                await stream.send_all(outcome)
 
 
 async def find(web, settings=SEEDS, seed=1):
@@ -93,26 +40,6 @@ async def test_the_mode_selects_master_or_slave(nursery):
     # Seeds are asked in random order, until one answers.
     assert set(web.log) == {"s1", "s2", "s3"}
     assert len(web.log) == 18
-
-
-HOSTILE = {
-    "refused": (OSError("[Errno 111] Connection refused"), "nothing accepts connections there ([Errno 111]"),
-    "hangs": (None, "no answer within 1 s (gossip_timeout); up to 5.0, a single node needs the option Gossip"),
-    "500": (answer(b"oops", 500), "it answers 500 to /gossip"),
-    "all addresses": (answer(gossip(("Master", "0.0.0.0", 1113))), "says that it is at 0.0.0.0"),  # noqa: S104
-    "all IPv6": (answer(gossip(("Master", "::", 1113))), "the node says that it is at ::"),
-    "401": (answer(b"", 401), "it is not open to everybody"),
-    "redirect": (answer(b"", 302, "location: http://elsewhere/\r\n"), "which was not followed"),
-    "half": (answer(THREE)[:-100], "in the middle of its HTTP answer"),
-    "half a JSON": (answer(THREE[:-100]), "the answer is not valid JSON"),
-    "50 MB": (_HEAD.format(200, 50_000_000, "").encode(), "the limit is 1,048,576"),
-    "50 MB of unknown length": (b"HTTP/1.1 200 X\r\n\r\n" + b" " * (MAX_GOSSIP + 1), "the limit is 1,048,576"),
-    "no HTTP": (b"\x16\x03\x01\x02\x00", "does not answer in HTTP"),
-    "nothing": (b"", "without an HTTP answer"),
-    "no members": (answer(b"{}"), "without a list of members"),
-    "nobody": (answer(gossip(("Master", "n", 1113, False), ("Manager", "n", 1))), "1 Manager, 1 dead Master"),
-    "no port": (answer(gossip(("Master", "n", 0))), "has an external TCP port"),
-}
 
 
 async def test_bad_seeds_are_skipped_and_reported(nursery):
@@ -142,24 +69,6 @@ async def test_advertised_addresses_are_mapped(nursery):
 
 
 # --- DNS
-
-
-class Names(trio.abc.HostnameResolver):
-    def __init__(self, *answers):
-        self._answers = list(answers)
-
-    async def getaddrinfo(self, host, port, *_, **__):
-        await trio.lowlevel.checkpoint()
-        answer = self._answers.pop(0) if len(self._answers) > 1 else self._answers[0]
-        if answer is None:
-            await trio.sleep_forever()
-        if isinstance(answer, Exception):
-            raise answer
-        families = [(socket.AF_INET6 if ":" in address else socket.AF_INET, address) for address in answer]
-        return [(family, socket.SOCK_STREAM, 6, "", (address, port)) for family, address in families]
-
-    async def getnameinfo(self, *_):
-        raise NotImplementedError
 
 
 DNS = Settings(cluster_dns="es.example", gossip_port=2114)
@@ -244,10 +153,6 @@ async def test_invalid_advertised_host_is_a_failed_attempt(nursery):
     web = Web(nursery, {"s": listed}, {"a..b": InvalidArgument("host: 'a..b' cannot be the name"), "n2": Peer()})
     async with open_connection(Settings(nodes=["s"]), connect=web.connect) as conn:
         assert await anext(conn.changes()) == Connected("n2", 1113)
-
-
-def refusing():
-    return answering_ping(NOT_AUTHENTICATED)
 
 
 @pytest.mark.parametrize(

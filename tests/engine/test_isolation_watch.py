@@ -1,4 +1,4 @@
-"""The timing and the details of the check for isolated nodes. tests/client/test_isolation.py has it on clusters."""
+"""The timing and the details of the check for isolated nodes. tests/engine/test_isolation.py has it on clusters."""
 
 from itertools import pairwise
 from math import inf

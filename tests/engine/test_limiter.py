@@ -4,26 +4,12 @@ import trio
 from hypothesis import given, settings, strategies as st
 
 from tests.support.lost import settle
-from trio_extreme.engine.codec import ANONYMOUS, ByOperation
+from tests.support.sized_requests import Sized, SizingCodec
+from trio_extreme.engine.codec import ANONYMOUS
 from trio_extreme.engine.limiter import RequestLimiter
 from trio_extreme.engine.pending import PendingRequest, State
 from trio_extreme.errors import ConnectionLost
-from trio_extreme.operations.node import Ping
-from trio_extreme.tcp.transport import TcpTransport
 from trio_extreme.wire.commands import Command
-
-
-class Sized(Ping):
-    """A request whose frame has this many bytes."""
-
-    def __init__(self, size):
-        self.size = size
-
-
-class SizingCodec(TcpTransport):
-    """Encodes only `Sized`."""
-
-    encoders = ByOperation({Sized: lambda ping: (Command.PING, bytes(ping.size - TcpTransport.overhead))})
 
 
 @settings(max_examples=50)

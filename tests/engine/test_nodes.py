@@ -5,10 +5,10 @@ import trio
 import trio.lowlevel
 
 from tests.engine.scripting import READ, SEARCH, WRITE, finish, serve, start, streams
-from tests.engine.test_discovery import Web, answer, gossip
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.peer import Call, Peer, encode
-from tests.support.service_user import ADMIN, SERVICE, open_service_cluster
+from tests.support.scripted_nodes import Web, answer, gossip, not_master, refuse, settings_of
+from tests.support.service_user import ADMIN, open_service_cluster
 from trio_extreme import (
     ANY,
     NO_STREAM,
@@ -27,22 +27,6 @@ from trio_extreme.wire import schema
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 SEED = Settings(nodes=["s"])
-
-
-def not_master(host="", port=0, *, secure=False):
-    info = schema.NotHandled.MasterInfo()
-    if secure:
-        info.external_secure_tcp_address, info.external_secure_tcp_port = host, port
-    else:
-        info.external_tcp_address, info.external_tcp_port = host, port
-    refusal = schema.NotHandled(reason=2, additional_info=info.SerializeToString())
-    return refusal.SerializeToString()
-
-
-def refuse(peer, refusal, *commands):
-    for command in commands or (WRITE,):
-        peer.always(command, Command.NOT_HANDLED, refusal)
-    return peer
 
 
 def open_at_slave(nursery, slave, master):
@@ -211,11 +195,6 @@ async def test_closing_during_a_redirect_fails_pending_calls(nursery):
 
 
 # --- with a cluster
-
-
-def settings_of(cluster, **changes):
-    nodes = [("127.0.0.1", node.http_port) for node in cluster.nodes]
-    return Settings(**({"nodes": nodes, "username": SERVICE.login, "password": SERVICE.password} | changes))
 
 
 async def test_failover_loses_and_repeats_no_event():

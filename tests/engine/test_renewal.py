@@ -6,8 +6,8 @@ from random import Random
 import pytest
 import trio
 
-from tests.admin.administering import PROTOCOLS, admin_of
-from tests.client.grpc_server import Answer, GrpcServer, answer_with
+from tests.support.administering import PROTOCOLS, admin_of
+from tests.support.grpc_server import Answer, GrpcServer, answer_with
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.tokens import Provider
 from trio_extreme import (

@@ -7,9 +7,9 @@ import pytest
 import trio
 
 from tests.engine.scripting import fail_to_open
-from tests.net.test_tls import server
 from tests.support.peer import ADMIN
 from tests.support.systems import refusing_port
+from tests.support.tls import server
 from trio_extreme.net.transport import connect_tcp
 
 HASTY = ADMIN.replace(host="127.0.0.1", first_attempts=1, identify_timeout=0.2, attempt_timeout=0.5)

@@ -10,9 +10,9 @@ from functools import partial
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
-from tests.examples.processes import TIMEOUT, running, serving, url_of
 from tests.support.celery_workers import KEEP_REPLACEMENTS
 from tests.support.checkpoint_texts import without_id
+from tests.support.example_processes import TIMEOUT, running, serving, url_of
 from tests.support.postgres import dsn, postgres, query
 from trio_extreme import NewEvent, blocking
 

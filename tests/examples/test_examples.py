@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from examples import sse
-from tests.examples.test_killed import count_orders, wait_for_orders
+from tests.support.example_orders import count_orders, wait_for_orders
 from tests.support.systems import needs_signals
 from trio_extreme import NewEvent, open_connection
 from trio_extreme.embedded import open_node

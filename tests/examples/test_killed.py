@@ -11,12 +11,12 @@ import trio
 
 from examples import read_model
 from tests.support.checkpoint_texts import without_id
+from tests.support.example_orders import TIMEOUT, count_orders, wait_for_orders
 from trio_extreme import NewEvent, open_connection
 from trio_extreme.embedded import open_node
 
 pytestmark = pytest.mark.slow
 
-TIMEOUT = 60
 MAX_STEP = 500
 """The most orders that a process counts before the signal is sent: one batch."""
 ORDERS_PER_KILL = 5 * MAX_STEP
@@ -49,20 +49,6 @@ def content(path):
     with closing(sqlite3.connect(path)) as db:
         checkpoints = [text for (text,) in db.execute("SELECT checkpoint FROM trio_extreme_checkpoints")]
     return read_model.totals(path), without_id(checkpoints)
-
-
-def count_orders(path):
-    try:
-        return sum(read_model.totals(path).values())
-    except sqlite3.OperationalError:
-        # There is no table yet.
-        return 0
-
-
-async def wait_for_orders(wanted, path):
-    with trio.fail_after(TIMEOUT):  # noqa: ASYNC912 - without a wait there is nothing to cancel
-        while count_orders(path) < wanted:  # noqa: ASYNC110 - another process counts them
-            await trio.sleep(0.001)
 
 
 @pytest.mark.parametrize("kills", [10, pytest.param(100, marks=pytest.mark.long)])

@@ -9,7 +9,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.examples.processes import TIMEOUT, serving, url_of
+from tests.support.example_processes import TIMEOUT, serving, url_of
 from tests.support.systems import refusing_port
 from trio_extreme import NewEvent, blocking
 

@@ -10,7 +10,7 @@ from examples import read_model
 from examples.service.accounts import TYPES, Deposited, Withdrawn
 from examples.service.balances import Balances
 from examples.ticket_shop.domain import Confirmed, Expired, Reserved, TooLate
-from tests.examples.processes import TIMEOUT, running, url_of
+from tests.support.example_processes import TIMEOUT, running, url_of
 from tests.support.postgres import dsn, postgres
 from trio_extreme import NewEvent
 from trio_extreme.testing import aio, check_listener

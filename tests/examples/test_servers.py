@@ -4,7 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.examples.processes import running, serving, url_of
+from tests.support.example_processes import running, serving, url_of
 from trio_extreme import blocking
 
 REFUSAL = "use gunicorn's sync or gthread workers, Celery's prefork, threads or solo pool"

@@ -15,11 +15,11 @@ from uuid import UUID, uuid4
 import httpx
 import pytest
 
-from tests.bridge.using import wait_until
-from tests.documents.versioned import NUMBER, SQLALCHEMY
-from tests.examples.processes import TIMEOUT, serving, url_of
-from tests.examples.shop import edited_files, save
+from tests.support.bridge_apis import wait_until
+from tests.support.example_processes import TIMEOUT, serving, url_of
+from tests.support.example_shop import edited_files, save
 from tests.support.postgres import dsn, postgres, query
+from tests.support.versioned_service import NUMBER, SQLALCHEMY
 from trio_extreme import NewEvent, blocking
 
 __all__ = ["dsn", "postgres"]

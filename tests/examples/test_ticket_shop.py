@@ -10,7 +10,7 @@ import httpx
 import pytest
 
 from tests.bridge.conftest import server
-from tests.examples.processes import TIMEOUT, running
+from tests.support.example_processes import TIMEOUT, running
 from trio_extreme import NewEvent, StreamDeleted, blocking
 
 __all__ = ["server"]

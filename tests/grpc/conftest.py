@@ -3,6 +3,7 @@
 import pytest
 
 from tests.grpc.client import open_client
+from tests.support.http2_peer import open_scene
 from trio_extreme.embedded import open_node
 
 
@@ -28,3 +29,9 @@ async def client(node):
 def handlers(node):
     """The node's handlers, for tests that replace one."""
     return node._grpc._handlers
+
+
+@pytest.fixture
+async def scene(autojump_clock):
+    async with open_scene() as scene:
+        yield scene

@@ -4,10 +4,10 @@ import pytest
 import trio
 
 import trio_extreme as te
-from tests.grpc.test_starting import as_admin, as_kate, filled_cluster, filled_node, restart_with_new_disk
 from tests.support.grpc_nodes import KATE
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
+from tests.support.starting_nodes import as_admin, as_kate, filled_cluster, filled_node, restart_with_new_disk
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 

@@ -5,8 +5,8 @@ Behind a proxy, another client's call can make a server fail ours in this way wi
 
 import pytest
 
-from tests.admin.administering import admin_of
 from tests.grpc.failing import JOIN, READ, fail, first_number
+from tests.support.administering import admin_of
 from tests.support.grpc_nodes import open_over_grpc
 from tests.support.helpers import new_events
 from trio_extreme import ALL, ANY, START, Filter, NotReady, OutcomeUnknown, PersistentSettings, ServerError

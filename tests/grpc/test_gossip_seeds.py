@@ -7,9 +7,9 @@ import pytest
 import trio
 
 import trio_extreme as te
-from tests.grpc import test_stopping as uses
-from tests.grpc.test_starting import DENIED, USERS, as_kate, fill
+from tests.support import connection_uses as uses
 from tests.support.grpc_nodes import KATE
+from tests.support.starting_nodes import DENIED, USERS, as_kate, fill
 from trio_extreme.embedded import open_cluster
 from trio_extreme.embedded.cluster.gossip import encode_gossip
 from trio_extreme.tcp.gossip import read_gossip

@@ -7,11 +7,11 @@ import pytest
 import trio
 
 import trio_extreme as te
-from tests.grpc import test_stopping as uses
-from tests.grpc.test_starting import USERS, as_admin, as_kate, each_way, fill
+from tests.support import connection_uses as uses
 from tests.support.grpc_nodes import KATE
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.listening import Seen, listen, running
+from tests.support.starting_nodes import USERS, as_admin, as_kate, each_way, fill
 from trio_extreme.embedded import open_cluster
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")

@@ -4,11 +4,11 @@ import pytest
 import trio
 
 import trio_extreme as te
-from tests.grpc import test_stopping as uses
-from tests.grpc.test_starting import as_admin, as_kate, each_way, filled_cluster, filled_node
+from tests.support import connection_uses as uses
 from tests.support.grpc_nodes import KATE
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
+from tests.support.starting_nodes import as_admin, as_kate, each_way, filled_cluster, filled_node
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 

@@ -1,68 +1,31 @@
 """A starting node denies streams, or refuses passwords, to a service's own user. Real refusals still arrive."""
 
 import logging
-from contextlib import AsyncExitStack, asynccontextmanager
-from random import Random
+from contextlib import AsyncExitStack
 
 import pytest
 import trio
 
 import trio_extreme as te
-from tests.grpc import test_stopping as uses
 from tests.grpc.failing import READ, fail
+from tests.support import connection_uses as uses
 from tests.support.grpc_nodes import KATE, types_in
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.listening import Seen, listen, running
 from tests.support.other_servers import switched_on
-from trio_extreme.embedded import User, open_cluster, open_node
+from tests.support.starting_nodes import (
+    DENIED,
+    as_admin,
+    as_kate,
+    each_way,
+    filled_cluster,
+    filled_node,
+    restart_with_new_disk,
+)
 from trio_extreme.embedded.grpc.errors import access_denied
 from trio_extreme.messages import Command, WriteEvents
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("autojump_clock")]
-
-USERS = {KATE.login: User(KATE.password)}
-SECRET = te.StreamMetadata(acl=te.Acl(read=[], write=[], delete=[]))
-each_way = pytest.mark.parametrize("way", ["direct", "proxy"])
-
-
-@asynccontextmanager
-async def as_admin(node, connect):
-    async with te.open_connection(node.settings.replace(grpc=True, port=node.http_port), connect=connect) as conn:
-        yield conn
-
-
-async def fill(node, connect):
-    async with as_admin(node, connect) as admin:
-        await admin.append("s", new_events(2))
-        await admin.create_persistent("s", "g", uses.FROM_START)
-        await admin.set_metadata("secret", SECRET)
-
-
-@asynccontextmanager
-async def filled_cluster(version="26.1", seed=0):
-    async with open_cluster(port=None, version=version, users=USERS, random=Random(seed)) as cluster:
-        await fill(cluster.master, cluster.connect)
-        await trio.sleep(1)
-        yield cluster
-
-
-@asynccontextmanager
-async def filled_node(version="26.1"):
-    async with open_node(port=None, version=version, users=USERS) as node:
-        await fill(node, node.connect)
-        yield node
-
-
-@asynccontextmanager
-async def as_kate(node, way, cluster=None, **changes):
-    """Yield a connection to the node's own address, or to a proxy, whose address is not in the gossip."""
-    settings = node.settings.replace(grpc=True, port=node.http_port, username=KATE.login, password=KATE.password)
-    connect = (cluster or node).connect
-    if way == "proxy":
-        settings = settings.replace(host="proxy")
-        connect = node.faults.proxy().connect
-    async with te.open_connection(settings.replace(**changes), connect=connect) as conn:
-        yield conn
 
 
 async def restart_without_quorum(cluster, node, seconds, task_status=trio.TASK_STATUS_IGNORED):
@@ -229,9 +192,6 @@ async def test_an_append_in_doubt_is_found_after_the_start(way):
 # --- real denials
 
 
-DENIED = [uses.read_event, uses.subscribe, uses.run_listener, uses.append, uses.append_atomically]
-
-
 @each_way
 @pytest.mark.parametrize("first", DENIED)
 async def test_only_the_first_denial_is_late(way, first):
@@ -300,11 +260,6 @@ async def test_a_denial_among_many_appends_is_reported_as_one():
 
 
 # --- a node with a new disk, which lacks the user
-
-
-def restart_with_new_disk(node, seconds):
-    node.faults.restart(1)
-    node.faults.starting(silent=0, refusing=seconds, groupless=0)
 
 
 @each_way

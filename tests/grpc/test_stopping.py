@@ -1,7 +1,6 @@
 """Since 26.2, a stopping server denies new calls or fails them. They wait for it, and real denials still arrive."""
 
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass
 from itertools import count
 from random import Random
 
@@ -9,8 +8,17 @@ import pytest
 import trio
 
 import trio_extreme as te
-from tests.admin.administering import http2_only
 from tests.grpc.failing import READ, fail, first_number
+from tests.support.administering import http2_only
+from tests.support.connection_uses import (
+    ABOUT_A_STREAM,
+    FROM_START,
+    append,
+    consume,
+    read_event,
+    read_stream,
+    seconds_until_denied,
+)
 from tests.support.grpc_nodes import KATE
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.listening import Seen, listen, running
@@ -21,15 +29,9 @@ from trio_extreme.embedded.grpc.errors import access_denied, handler_failed
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("autojump_clock")]
 
-FROM_START = te.PersistentSettings(start_from=te.START)
 ONLY_S = te.Filter.by_stream(regex="^s$")
 ADMINS_ONLY = te.StreamMetadata(acl=te.Acl(read=["$admins"], write=["$admins"]))
 slow = pytest.mark.slow
-
-
-@dataclass
-class Counted:
-    pass
 
 
 @asynccontextmanager
@@ -65,72 +67,18 @@ async def open_26_2(way, *, denying=0.5, seed=0, **changes):
                 yield node, conn, admin
 
 
-async def read_event(conn, _, stream="s"):
-    assert (await conn.read_event(stream, 0)).number == 0
-
-
-async def read_stream(conn, _, stream="s"):
-    assert [event.number async for event in conn.read_stream(stream)] == [0, 1]
-
-
 async def read_filtered(conn, _):
     assert await first_number(conn.read_all(filter=ONLY_S)) == 0
-
-
-async def subscribe(conn, _, stream="s"):
-    assert await first_number(conn.subscribe(stream)) == 0
 
 
 async def subscribe_filtered(conn, _):
     assert await first_number(conn.subscribe_all(filter=ONLY_S)) == 0
 
 
-async def subscribe_live(conn, _, stream="s"):
-    async with conn.subscribe_live(stream) as events:
-        await conn.append(stream, new_events(1))
-        assert (await anext(events)).number == 2
-
-
-async def consume(conn, _, stream="s"):
-    assert await first_number(conn.subscribe_persistent(stream, "g")) == 0
-
-
-async def run_listener(conn, _, stream="s"):
-    seen = Seen(stop_at=1)
-    await listen(conn, seen, stream).run()
-    assert seen.checkpoints == [0]
-
-
-async def append(conn, _, stream="s"):
-    assert (await conn.append(stream, new_events(1))).last == 2
-    assert (await conn.read_event(stream, te.END)).number == 2
-
-
-async def append_atomically(conn, _, stream="s"):
-    results = await conn.append_atomically([te.NewAppend(name, new_events(1)) for name in (stream, "other")])
-    assert [result.last for result in results] == [2, 0]
-
-
-async def decide(conn, _, stream="counter"):
-    counters = te.Aggregates(conn, te.EventTypes(Counted), initial=int, evolve=lambda total, _: total + 1)
-    assert (await counters.decide(stream, lambda _: [Counted()])).state == 1
-
-
 async def list_users(_, admin):
     assert len(await admin.users()) == 4
 
 
-ABOUT_A_STREAM = [
-    read_event,
-    read_stream,
-    subscribe,
-    subscribe_live,
-    consume,
-    run_listener,
-    append,
-    append_atomically,
-    decide,
-]
 BEYOND_A_STREAM = [read_filtered, subscribe_filtered, list_users]
 
 
@@ -254,13 +202,6 @@ async def test_a_call_of_admin_outlasts_two_stops():
 
 
 # --- real denials
-
-
-async def seconds_until_denied(use, *arguments):
-    began = trio.current_time()
-    with pytest.raises(te.AccessDenied):
-        await use(*arguments)
-    return trio.current_time() - began
 
 
 @slow

@@ -14,25 +14,10 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from trio_extreme import CertificateRefused, ConnectFailed, Settings, open_connection
-from trio_extreme.embedded import open_node
+from tests.support.rotated_certificates import NEW, OLD, open_signed_by, ping
+from trio_extreme import CertificateRefused, ConnectFailed, Settings
 
-OLD, NEW = trustme.CA(), trustme.CA()
 URLS = {"grpc": "esdb://127.0.0.1:2113?tlsCaFile={}", "tcp": "eventstores://127.0.0.1:1113?tls_ca_file={}"}
-
-
-def open_signed_by(authority, *, clients=None):
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    authority.issue_cert("127.0.0.1").configure_cert(context)
-    if clients is not None:
-        clients.configure_trust(context)
-        context.verify_mode = ssl.CERT_REQUIRED
-    return open_node(port=None, version="23.10", tls=context, http_tls=context)
-
-
-async def ping(settings, opening):
-    async with opening as node, open_connection(settings, connect=node.connect) as conn:
-        await conn.ping()
 
 
 @pytest.fixture(params=URLS.values())

@@ -1,15 +1,14 @@
 """TLS: accepted certificates, and the errors for refused ones."""
 
-import ssl
 from datetime import UTC, datetime, timedelta
 
 import pytest
 import trio
 import trio.testing
-import trustme
 
 from tests.engine.scripting import fail_to_open
-from tests.engine.test_discovery import Names
+from tests.support.scripted_nodes import Names
+from tests.support.tls import CA, STRANGER, client, listening, server
 from trio_extreme import (
     CertificateRefused,
     Connected,
@@ -25,44 +24,10 @@ from trio_extreme.engine.connecting import open_stream
 from trio_extreme.model.settings import seeds_of
 from trio_extreme.net.transport import default_context
 
-CA, STRANGER = trustme.CA(), trustme.CA()
 YESTERDAY = datetime.now(UTC) - timedelta(days=1)
 
 
-def server(certificate=None):
-    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-    (certificate or CA.issue_cert("localhost")).configure_cert(context)
-    return context
-
-
-def client(ca=CA):
-    context = ssl.create_default_context()
-    ca.configure_trust(context)
-    return context
-
-
 TRUSTING = Settings(tls=client(), first_attempts=2)
-
-
-def listening(context, serving):
-    """Return a `connect` for a server that completes the handshake and sends nothing."""
-
-    async def connect(host, port):
-        await trio.lowlevel.checkpoint()
-        ours, theirs = trio.testing.memory_stream_pair()
-        serving.start_soon(handshake, trio.SSLStream(theirs, context, server_side=True))
-        return ours
-
-    async def handshake(stream):
-        try:
-            await stream.do_handshake()
-            await stream.receive_some()
-        except trio.BrokenResourceError:
-            pass
-        finally:
-            await trio.aclose_forcefully(stream)
-
-    return connect
 
 
 async def test_trusted_certificate_is_accepted(autojump_clock):

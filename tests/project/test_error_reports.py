@@ -18,8 +18,8 @@ import trustme
 from sqlalchemy import NullPool
 
 import trio_extreme as te
-from tests.checkpoints.drivers import each_driver, replicas
 from tests.support.apis import TRIO, each_api
+from tests.support.drivers import each_driver, replicas
 from tests.support.postgres import PASSWORD as DATABASE_PASSWORD, dsn, free_port, postgres
 from tests.support.reports import leaks, related
 from trio_extreme import Credentials, NewAppend, NewEvent, Settings, blocking, cli

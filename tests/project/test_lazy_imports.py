@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 import trio_extreme
-from tests.bridge.using import NEVER_CLOSES
-from tests.examples.processes import url_of
 from tests.project.extras import USES
+from tests.support.bridge_apis import NEVER_CLOSES
+from tests.support.example_processes import url_of
 from trio_extreme import NewEvent, PersistentSettings, blocking
 from trio_extreme.testing.threaded import serve_event_store
 

@@ -15,7 +15,7 @@ from tests.support.systems import needs_proc
 ABRUPT = """
 import os, sys
 from pathlib import Path
-from tests.listeners.runners.processes import Program
+from tests.support.replica_processes import Program
 from tests.support.postgres import Postgres, children_of
 
 server = Postgres(Path(sys.argv[1]))

@@ -8,11 +8,10 @@ from contextlib import contextmanager
 import pytest
 import trio
 
-from tests.engine.test_discovery import HOSTILE, Names, Web, answer, gossip, refusing
-from tests.engine.test_nodes import not_master, refuse
-from tests.net.test_tls import CA, STRANGER, client, listening, server
 from tests.support.peer import Network, Peer
 from tests.support.reports import leaks
+from tests.support.scripted_nodes import HOSTILE, Names, Web, answer, gossip, not_master, refuse, refusing
+from tests.support.tls import CA, STRANGER, client, listening, server
 from trio_extreme import Credentials, NewEvent, Settings, TrioExtremeError, open_admin, open_connection
 from trio_extreme.embedded import open_node
 from trio_extreme.wire.commands import Command

@@ -3,7 +3,7 @@
 import pytest
 import trustme
 
-from tests.proxies.running import run_haproxy, run_nginx
+from tests.support.real_proxies import run_haproxy, run_nginx
 
 
 @pytest.fixture

@@ -7,8 +7,8 @@ import pytest
 import trio
 
 import trio_extreme as te
-from tests.proxies.running import run_nginx
 from tests.support.leaks import open_sockets
+from tests.support.real_proxies import run_nginx
 
 pytestmark = pytest.mark.proxies
 

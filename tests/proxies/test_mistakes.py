@@ -7,7 +7,7 @@ import pytest
 import trio
 
 import trio_extreme as te
-from tests.proxies.running import free_port, haproxy_lines, run_haproxy, run_nginx
+from tests.support.real_proxies import free_port, haproxy_lines, run_haproxy, run_nginx
 
 pytestmark = pytest.mark.proxies
 

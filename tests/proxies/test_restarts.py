@@ -12,8 +12,8 @@ import pytest
 import trio
 
 import trio_extreme as te
-from tests.proxies.running import free_port, run_haproxy, run_nginx, run_traefik, wait_for_port
 from tests.support.helpers import assert_nothing_left, new_events
+from tests.support.real_proxies import free_port, run_haproxy, run_nginx, run_traefik, wait_for_port
 from tests.support.reaper import tie_to_this_process
 from tests.support.service_user import ADMIN, GROUP, SERVICE, grant_permissions
 

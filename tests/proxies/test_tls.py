@@ -6,7 +6,7 @@ import pytest
 import trio
 
 import trio_extreme as te
-from tests.proxies.running import haproxy_lines, run_haproxy
+from tests.support.real_proxies import haproxy_lines, run_haproxy
 from trio_extreme.embedded import open_node
 
 pytestmark = pytest.mark.proxies

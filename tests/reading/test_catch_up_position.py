@@ -5,7 +5,7 @@ from hypothesis import given, strategies as st
 
 from tests.support.answers import record
 from tests.support.logs import LOGS, START, YES, Choices, Log, at, inclusive, positions_of, with_transaction
-from tests.tcp.coding import payload_of, read_answer
+from tests.support.tcp_coding import payload_of, read_answer
 from trio_extreme.model.events import Events, LogEvent
 from trio_extreme.model.values import Position
 from trio_extreme.operations.reading import LAST, LogPage, ReadAll

@@ -3,11 +3,11 @@
 import pytest
 import trio
 
-from tests.listeners.sources.restoring import open_servers
 from tests.reading.outages import both_protocols, open_server, received
 from tests.support.failing_reads import REASON, failing_reads
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, run_for
+from tests.support.restored_server import open_servers
 from trio_extreme import (
     ALL,
     CheckpointError,

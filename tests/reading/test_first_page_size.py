@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from tests.reading.test_links import ROUND_TRIP, fill, over_link, read, round_trips
+from tests.support.link_reads import ROUND_TRIP, fill, over_link, read, round_trips
 from trio_extreme import open_connection
 from trio_extreme.engine.page_sizes import PageSizer
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 import pytest
 import trio
 
-from tests.costs.link import open_shared_link
+from tests.support.shared_link import open_shared_link
 from trio_extreme import Aggregates, EventTypes, NewEvent, open_connection
 from trio_extreme.embedded import open_node
 

@@ -11,7 +11,6 @@ from math import inf
 import pytest
 import trio
 
-from tests.listeners.sources.restoring import open_servers
 from tests.reading.outages import GAP, both_protocols, received
 from tests.support.database_clock import jumping_between_statements
 from tests.support.failing_reads import failing_reads
@@ -19,6 +18,7 @@ from tests.support.helpers import new_events
 from tests.support.listening import listen, running
 from tests.support.load_balancer import behind_load_balancer
 from tests.support.postgres import dsn, postgres
+from tests.support.restored_server import open_servers
 from tests.support.scavenged import scavenge
 from trio_extreme import (
     ALL,

@@ -13,10 +13,10 @@ from contextlib import contextmanager
 
 import trio
 
-from tests.documents.upgrade_steps import code_in_step
 from tests.released.programs import ROOT
 from tests.released.replica import LISTENERS
 from tests.support.reaper import tie_to_this_process
+from tests.support.upgrade_steps import code_in_step
 from trio_extreme import ALL, NewEvent
 
 NEW = "new"

@@ -8,7 +8,6 @@ import sys
 import pytest
 import trio
 
-from tests.documents.upgrade_steps import code_in_step
 from tests.released.enum_program import (
     PATIENCE,
     Names,
@@ -21,6 +20,7 @@ from tests.released.enum_program import (
 from tests.released.programs import ROOT, extract
 from tests.support.helpers import new_events
 from tests.support.postgres import dsn, postgres, query
+from tests.support.upgrade_steps import code_in_step
 from trio_extreme import open_admin, open_connection
 from trio_extreme.embedded import open_node
 

@@ -5,10 +5,10 @@ import sys
 
 import pytest
 
-from tests.checkpoints.models import PostgresModel, SqliteModel
 from tests.released.programs import ROOT, extract
 from tests.support.helpers import new_events
 from tests.support.postgres import dsn, postgres
+from tests.support.read_models import PostgresModel, SqliteModel
 from trio_extreme import blocking
 from trio_extreme.testing import serve_event_store
 

@@ -9,10 +9,10 @@ import pytest
 import trio
 
 import trio_extreme
-from tests.checkpoints.models import SqliteModel
-from tests.documents.upgrade_steps import code_in_step
 from tests.released.programs import ROOT, extract
 from tests.support.postgres import dsn, postgres, query
+from tests.support.read_models import SqliteModel
+from tests.support.upgrade_steps import code_in_step
 from trio_extreme import NewEvent, blocking
 from trio_extreme.testing import serve_event_store
 

@@ -14,10 +14,10 @@ import pytest
 
 from tests.examples.drill.clients import STALE
 from tests.examples.drill.servers import wait_until
-from tests.examples.drill.test_drill import SECOND_VERSION, Drill, run_drill
-from tests.examples.shop import FILES, edited_files, read_shop
 from tests.released.deployment import remove_records
 from tests.released.programs import extract
+from tests.support.drill import SECOND_VERSION, Drill, run_drill
+from tests.support.example_shop import FILES, edited_files, read_shop
 from tests.support.postgres import query
 from tests.support.systems import needs_signals
 from trio_extreme import NewEvent, blocking

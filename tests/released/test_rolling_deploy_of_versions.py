@@ -13,16 +13,15 @@ import psycopg
 import pytest
 import trio
 
+from tests.proxies.conftest import certificate
 from tests.released.deployment import NEW, OLD, PATIENCE
 from tests.released.programs import ROOT
 from tests.released.replica import LISTENERS, own_version
-from tests.released.test_rolling_deploy import (
+from tests.support.postgres import dsn, pgbouncer
+from tests.support.rolling_deploys import (
     PARTITIONED,
-    certificate,
-    dsn,
     each_route,
     old_package,
-    pgbouncer,
     postgres,
     replica_dsn,
     service,

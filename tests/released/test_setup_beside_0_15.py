@@ -5,10 +5,10 @@ import sys
 
 import pytest
 
-from tests.checkpoints.models import PostgresModel, SqliteModel
-from tests.documents.upgrade_steps import code_in_step
 from tests.released.programs import ROOT, extract
 from tests.support.postgres import dsn, postgres
+from tests.support.read_models import PostgresModel, SqliteModel
+from tests.support.upgrade_steps import code_in_step
 
 __all__ = ["dsn", "postgres"]
 

@@ -5,9 +5,9 @@ from functools import partial
 
 import trio
 
-from tests.bridge.using import handled_by
 from tests.sessions.actions import GROUP
 from tests.sessions.sweep import SIZE, STREAM, Disturbance, eventually
+from tests.support.bridge_apis import handled_by
 from tests.support.helpers import new_events
 from trio_extreme import (
     ANY,

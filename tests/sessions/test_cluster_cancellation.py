@@ -6,11 +6,11 @@ import pytest
 import trio
 import trio.testing
 
-from tests.engine.test_nodes import settings_of
-from tests.net.test_tls import client, server
 from tests.sessions.steps import cancelled_at
 from tests.support.helpers import assert_nothing_left
+from tests.support.scripted_nodes import settings_of
 from tests.support.service_user import open_service_cluster
+from tests.support.tls import client, server
 from trio_extreme import NewEvent, open_connection
 from trio_extreme.embedded import open_cluster
 

@@ -1,10 +1,10 @@
-"""Lets one test run on Trio, under asyncio and in blocking code, with the methods of `tests.bridge.using`."""
+"""Lets one test run on Trio, under asyncio and in blocking code, with the methods of `tests.support.bridge_apis`."""
 
 import pytest
 import trio
 
 import trio_extreme
-from tests.bridge.using import AIO, BLOCKING, PATIENCE, Aio
+from tests.support.bridge_apis import AIO, BLOCKING, PATIENCE, Aio
 
 
 class OnTrio(Aio):

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from tests.admin.administering import http2_only
+from tests.support.administering import http2_only
 from tests.support.helpers import assert_nothing_left
 from trio_extreme import Credentials, open_admin, open_connection
 from trio_extreme.embedded import User, open_node

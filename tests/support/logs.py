@@ -3,7 +3,7 @@
 from hypothesis import strategies as st
 
 from tests.support.answers import record
-from tests.tcp.coding import payload_of, read_answer
+from tests.support.tcp_coding import payload_of, read_answer
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import Position
 from trio_extreme.wire import schema

@@ -5,10 +5,10 @@ from functools import partial
 
 import pytest
 
-from tests.checkpoints.models import SqliteModel
-from tests.listeners.dead_letters.bank import SETUP, Bank
+from tests.support.bank import SETUP, Bank
 from tests.support.database_clock import jumping_between_statements
 from tests.support.postgres import query
+from tests.support.read_models import SqliteModel
 from trio_extreme import PostgresCheckpoints, SqliteCheckpoints, open_connection, run_listeners
 from trio_extreme.embedded import open_node
 

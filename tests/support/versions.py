@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.bridge.using import wait_until
+from tests.support.bridge_apis import wait_until
 from tests.support.postgres import PASSWORD, query
 from trio_extreme import ALL, DeadLetter, Filter, NewEvent, PostgresCheckpoints, ReadModelVersion, blocking
 

@@ -2,8 +2,8 @@
 
 from random import Random
 
-from tests.engine.test_limiter import Sized, SizingCodec
 from tests.support.peer import ANONYMOUS
+from tests.support.sized_requests import Sized, SizingCodec
 from trio_extreme.engine import codec
 from trio_extreme.engine.limiter import RequestLimiter
 from trio_extreme.engine.pending import PendingRequest

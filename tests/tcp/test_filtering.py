@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.answers import record
-from tests.tcp.coding import command_of, decide, payload_of, read_answer
+from tests.support.tcp_coding import command_of, decide, payload_of, read_answer
 from trio_extreme.errors import AccessDenied, BadRequest, NotAuthenticated, ProtocolError, ServerError, Unsupported
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import Position

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, strategies as st
 
 from tests.support.grouping import delivery
-from tests.tcp.coding import decide, payload_of, read_answer
+from tests.support.tcp_coding import decide, payload_of, read_answer
 from trio_extreme.errors import (
     AccessDenied,
     BadRequest,

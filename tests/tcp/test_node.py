@@ -3,7 +3,7 @@
 import pytest
 
 from tests.conformance.recorded import VERSIONS, load
-from tests.tcp.coding import answer_to, command_of, decide, payload_of
+from tests.support.tcp_coding import answer_to, command_of, decide, payload_of
 from trio_extreme import messages
 from trio_extreme.errors import AccessDenied, BadRequest, ProtocolError, ServerError
 from trio_extreme.model.values import ScavengeResult, ScavengeStatus

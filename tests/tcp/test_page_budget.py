@@ -1,4 +1,4 @@
-"""The rules of the page budget, with plain values. tests/reading/test_links.py has them on simulated links."""
+"""The page budget, with plain values. tests/reading/test_fast_and_slow_links.py has them on simulated links."""
 
 from math import inf
 from types import SimpleNamespace

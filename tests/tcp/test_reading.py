@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, strategies as st
 
 from tests.conformance.recorded import load
-from tests.tcp.coding import answer_to, decide, read_answer
+from tests.support.tcp_coding import answer_to, decide, read_answer
 from trio_extreme.engine.page_sizes import FIRST_PAGE, MAX_FILTERED, PAGE_BYTES, PageSizer
 from trio_extreme.errors import (
     AccessDenied,

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings, strategies as st
 
 from tests.conformance.recorded import VERSIONS, load, scenarios
-from tests.tcp.coding import answer_to, decide
+from tests.support.tcp_coding import answer_to, decide
 from trio_extreme.errors import (
     BadRequest,
     NotAuthenticated,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.tcp.coding import decide, payload_of, read_answer
+from tests.support.tcp_coding import decide, payload_of, read_answer
 from trio_extreme.errors import DropReason, ProtocolError
 from trio_extreme.operations.subscribing import ALL_STREAMS, Confirmation, Subscribe, is_unsubscribed
 from trio_extreme.tcp.subscribing import read_drop

@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 from tests.conformance.recorded import VERSIONS, load
-from tests.tcp.coding import answer_to, decide, payload_of, read_answer
+from tests.support.tcp_coding import answer_to, decide, payload_of, read_answer
 from trio_extreme.errors import (
     AccessDenied,
     InvalidTransaction,

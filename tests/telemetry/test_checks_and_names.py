@@ -5,7 +5,7 @@ from functools import partial, wraps
 
 import pytest
 
-from tests.bridge import using
+from tests.support import bridge_apis as using
 from tests.support.apis import each_api, handle_until
 from tests.support.helpers import new_events
 from trio_extreme import (

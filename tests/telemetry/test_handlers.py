@@ -3,8 +3,8 @@
 import pytest
 from opentelemetry import trace
 
-from tests.bridge import using
 from tests.bridge.conftest import face, server, settings
+from tests.support import bridge_apis as using
 from tests.support.listening import running
 from trio_extreme import Handlers, Listener, MemoryCheckpoints, NewEvent
 from trio_extreme.telemetry import instrument

@@ -5,10 +5,10 @@ from contextlib import nullcontext, suppress
 import psycopg
 import pytest
 
-from tests.bridge.using import in_face
-from tests.checkpoints.pools import REFUSAL, sessions
+from tests.support.bridge_apis import in_face
+from tests.support.pool_sessions import REFUSAL, sessions
 from tests.support.postgres import dsn, pgbouncer, postgres, query
-from tests.testing.scratch import CATALOG, COPIES, SETUP, clerk, face, scratch
+from tests.support.scratch_databases import CATALOG, COPIES, SETUP, clerk, face, scratch
 from trio_extreme import CheckpointError, InvalidArgument, PostgresCheckpoints
 from trio_extreme.testing.blocking import open_scratch_db
 

@@ -8,7 +8,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 import trio_extreme as te
-from tests.client.grpc_server import Answer, GrpcServer, answer_with
+from tests.support.grpc_server import Answer, GrpcServer, answer_with
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.service_user import ADMIN, SERVICE, as_admin, open_service_cluster, open_service_node
 from tests.transports.following import following

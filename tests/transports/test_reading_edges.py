@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.client.grpc_server import Answer, GrpcServer, answer_with
+from tests.support.grpc_server import Answer, GrpcServer, answer_with
 from tests.support.helpers import new_events
 from trio_extreme import Settings, open_connection
 from trio_extreme.embedded import open_node

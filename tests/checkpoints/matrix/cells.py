@@ -20,9 +20,9 @@ from itertools import count
 
 import trio
 
-from tests.bridge.using import BLOCKING, PATIENCE, opened
 from tests.checkpoints.matrix.calls import Call
 from tests.checkpoints.matrix.handlers import HANDLERS, behaves
+from tests.support.bridge_apis import BLOCKING, PATIENCE, opened
 from trio_extreme import ALL, STOP, DeadLetter, Filter, NewEvent, Park, Retry, Skip, SubscriptionDropped
 from trio_extreme.bridge.cancel_scopes import Cancelled
 

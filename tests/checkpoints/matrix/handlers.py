@@ -14,8 +14,8 @@ import sqlalchemy
 import trio
 from psycopg.rows import dict_row
 
-from tests.bridge.using import PATIENCE
 from tests.checkpoints.matrix.stores import Row
+from tests.support.bridge_apis import PATIENCE
 from trio_extreme import STOP, CheckpointError, ConnectionClosed, InvalidArgument
 from trio_extreme.checkpoints import DatabaseUnavailable
 

@@ -11,8 +11,8 @@ import trio
 from sqlalchemy import orm
 
 import trio_extreme
-from tests.bridge.using import AIO, BLOCKING, Aio
-from tests.checkpoints.drivers import Alchemy, Django
+from tests.support.bridge_apis import AIO, BLOCKING, Aio
+from tests.support.drivers import Alchemy, Django
 from trio_extreme import MemoryCheckpoints, PostgresCheckpoints, SqliteCheckpoints
 from trio_extreme.checkpoints.django import DjangoCheckpoints
 from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints

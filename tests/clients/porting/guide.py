@@ -11,7 +11,7 @@ import re
 from dataclasses import dataclass
 
 import trio_extreme
-from tests.documents.pages import read_page
+from tests.support.pages import read_page
 
 PAGE = read_page("from-kurrentdbclient")
 PUBLIC_NAMES = {name: getattr(trio_extreme, name) for name in trio_extreme.__all__}

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.copying.helpers import read
-from tests.embedded.web.indexes import DEFINITION, ask_index
+from tests.support.copying import read
+from tests.support.user_indexes import DEFINITION, ask_index
 from trio_extreme import open_connection
 from trio_extreme.embedded import User, open_node
 

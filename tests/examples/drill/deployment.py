@@ -11,8 +11,8 @@ import time
 import httpx
 
 from tests.examples.drill.servers import PATIENCE, EventStore, Nginx, PgBouncer, Server, free_port, make_certificates
-from tests.examples.processes import ROOT
-from tests.examples.shop import FILES, edited_files, save, serving_partners
+from tests.support.example_processes import ROOT
+from tests.support.example_shop import FILES, edited_files, save, serving_partners
 from tests.support.postgres import running_postgres
 
 # The last alternative is the end of a traceback.

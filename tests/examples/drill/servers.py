@@ -15,8 +15,8 @@ from pathlib import Path
 import httpx
 import trustme
 
-from tests.proxies.running import NGINX, find_program
 from tests.support.postgres import AS_USER
+from tests.support.real_proxies import NGINX, find_program
 from tests.support.reaper import tie_to_this_process
 
 PATIENCE = 120

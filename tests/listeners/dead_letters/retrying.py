@@ -1,13 +1,13 @@
-"""Fixtures and handlers for the tests that retry the dead letters of bank.py in SQLite."""
+"""Fixtures and handlers for the tests that retry the dead letters of tests/support/bank.py in SQLite."""
 
 from functools import partial
 
 import pytest
 import trio
 
-from tests.checkpoints.models import SqliteModel
-from tests.listeners.dead_letters.bank import SETUP, Bank
+from tests.support.bank import SETUP, Bank
 from tests.support.listening import running
+from tests.support.read_models import SqliteModel
 from trio_extreme import ALL, SqliteCheckpoints
 from trio_extreme.checkpoints.threads import run_inline
 

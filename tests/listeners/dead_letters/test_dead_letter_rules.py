@@ -9,8 +9,8 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 import pytest
 import trio
 
-from tests.listeners.dead_letters.bank import TABLE, entries_of
 from tests.listeners.dead_letters.retrying import A, B, bad_deploy, bank, bank_on, slowly, turns, version
+from tests.support.bank import TABLE, entries_of
 from tests.support.listening import logged, run_for, running
 from trio_extreme import ALL, STOP, AccessDenied, CheckpointError, run_listeners
 from trio_extreme.checkpoints.sql.dead_letters import DeadLetterTable, Row, Summary

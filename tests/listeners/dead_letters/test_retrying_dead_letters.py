@@ -7,8 +7,8 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-from tests.listeners.dead_letters.bank import TABLE, entries_of
 from tests.listeners.dead_letters.retrying import A, B, C, bad_deploy, bank, bank_on, fail, slowly, turns, version
+from tests.support.bank import TABLE, entries_of
 from tests.support.listening import Seen, listen, logged, run_for, running
 from tests.support.rights import store_default_acl
 from tests.support.service_user import ADMIN, SERVICE, open_service_cluster

@@ -1,1 +1,1 @@
-from tests.listeners.deadlines.loans import database, library  # noqa: F401 - fixtures
+from tests.support.loans import database, library  # noqa: F401 - fixtures

@@ -4,7 +4,7 @@ import sys
 
 import trio
 
-from tests.listeners.deadlines.loans import HOUR, START, make_deadlines, make_loans
+from tests.support.loans import HOUR, START, make_deadlines, make_loans
 from trio_extreme import PostgresCheckpoints, SqliteCheckpoints, open_connection, run_listeners
 
 

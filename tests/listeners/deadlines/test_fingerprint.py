@@ -7,7 +7,7 @@ from types import ModuleType
 
 import pytest
 
-from tests.documents.pages import ROOT
+from tests.support.pages import ROOT
 from trio_extreme.listeners.deadlines.fingerprint import fingerprint_of
 
 HELPERS = """

@@ -9,7 +9,9 @@ from zoneinfo import ZoneInfo
 import pytest
 import trio
 
-from tests.listeners.deadlines.loans import (
+from tests.sessions.steps import GRPC, TCP
+from tests.support.listening import logged
+from tests.support.loans import (
     DAY,
     HOUR,
     START,
@@ -23,8 +25,6 @@ from tests.listeners.deadlines.loans import (
     make_loans,
     problem_of,
 )
-from tests.sessions.steps import GRPC, TCP
-from tests.support.listening import logged
 from trio_extreme import (
     ALL,
     Aggregates,

@@ -5,9 +5,9 @@ import logging
 import pytest
 import trio
 
-from tests.listeners.deadlines.loans import DAY, HOUR, START, Dropped, due, in_sqlite, problem_of
 from tests.sessions.steps import GRPC, TCP
 from tests.support.listening import logged
+from tests.support.loans import DAY, HOUR, START, Dropped, due, in_sqlite, problem_of
 from trio_extreme import CheckpointError, DeadlineEntry, InvalidArgument, run_listeners
 
 

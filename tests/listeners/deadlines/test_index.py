@@ -6,7 +6,9 @@ import logging
 import pytest
 import trio
 
-from tests.listeners.deadlines.loans import (
+from tests.sessions.steps import GRPC, TCP
+from tests.support.listening import logged
+from tests.support.loans import (
     DAY,
     HOUR,
     START,
@@ -21,9 +23,7 @@ from tests.listeners.deadlines.loans import (
     make_loans,
     problem_of,
 )
-from tests.listeners.sources.restoring import open_servers
-from tests.sessions.steps import GRPC, TCP
-from tests.support.listening import logged
+from tests.support.restored_server import open_servers
 from trio_extreme import ANY, CheckpointError, NewAppend, NewEvent, run_listeners
 
 

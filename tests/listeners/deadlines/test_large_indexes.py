@@ -3,8 +3,8 @@
 import pytest
 import trio
 
-from tests.bridge.using import wait_until
-from tests.listeners.deadlines.loans import HOUR, due, problem_of
+from tests.support.bridge_apis import wait_until
+from tests.support.loans import HOUR, due, problem_of
 
 pytestmark = [pytest.mark.postgres, pytest.mark.parametrize("database", ["postgres"], indirect=True)]
 

@@ -11,11 +11,10 @@ import pytest
 from freezegun import freeze_time
 
 from tests.bridge.conftest import face, server
-from tests.bridge.using import AIO, BLOCKING, in_face, wait_until
-from tests.checkpoints.drivers import DRIVERS, MYSQL_DRIVERS, Alchemy, Django
-from tests.documents.pages import read_page
-from tests.examples.processes import running
-from tests.listeners.deadlines.loans import (
+from tests.support.bridge_apis import AIO, BLOCKING, in_face, wait_until
+from tests.support.drivers import DRIVERS, MYSQL_DRIVERS, Alchemy, Django
+from tests.support.example_processes import running
+from tests.support.loans import (
     DAY,
     HOUR,
     START,
@@ -28,6 +27,7 @@ from tests.listeners.deadlines.loans import (
     problem_of,
 )
 from tests.support.mariadb import mariadb, mariadb_server
+from tests.support.pages import read_page
 from tests.support.postgres import query
 from tests.support.versions import add_role
 from trio_extreme import (

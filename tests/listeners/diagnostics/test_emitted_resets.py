@@ -3,9 +3,9 @@
 import pytest
 import trio
 
-from tests.listeners.diagnostics.test_projection_resets import remove_event_ref, run_to_end, stops
 from tests.sessions.steps import always_both_protocols
 from tests.support.listening import listen
+from tests.support.projection_resets import remove_event_ref, run_to_end, stops
 from trio_extreme import MemoryCheckpoints, NewEvent, SqliteCheckpoints, open_admin, run_listeners
 from trio_extreme.embedded import open_node, run_inline
 

@@ -1,14 +1,13 @@
 """After the reset of a projection, its stream has every event again. A listener on that stream stops."""
 
-import json
 from contextlib import nullcontext
 
 import pytest
 import trio
 
 from tests.support.listening import listen
+from tests.support.projection_resets import links, remove_event_ref, run_to_end, stops
 from trio_extreme import (
-    CheckpointError,
     MemoryCheckpoints,
     NewEvent,
     SqliteCheckpoints,
@@ -43,20 +42,6 @@ async def place(conn, node):
 async def reset(admin, node):
     await admin.reset_projection("$by_category")
     await node.wait_for_projections()
-
-
-async def run_to_end(conn, seen, store, stream="large", **options):
-    async with run_listeners(listener := listen(conn, seen, stream, checkpoints=store, resolve_links=False, **options)):
-        await listener.catch_up()
-
-
-async def remove_event_ref(store, name):
-    """Leave the checkpoint as an operator or release 0.14 stores it."""
-    await store.store(name, (await store.load(name)).partition(";")[0])
-
-
-def stops(change):
-    return pytest.raises(CheckpointError, match=f"projection that writes .* {change},")
 
 
 each_text = pytest.mark.parametrize("has_event_ref", [True, False])
@@ -119,11 +104,6 @@ async def test_handled_links_may_be_truncated_after_an_old_reset(conn, node, adm
 
 
 # --- a projection that is deleted and created again
-
-
-def links(projection):
-    metadata = json.dumps({"$v": f"{projection}:-1:1:4"}).encode()
-    return [NewEvent("$>", f"0@order-{number}".encode(), metadata=metadata) for number in range(3)]
 
 
 @each_text

@@ -8,10 +8,10 @@ from shlex import quote
 
 import pytest
 
-from tests.checkpoints.models import PostgresModel, SqliteModel
 from tests.cli.shell import InThread
 from tests.support.apis import each_api
 from tests.support.helpers import new_events
+from tests.support.read_models import PostgresModel, SqliteModel
 from trio_extreme import (
     ALL,
     END,

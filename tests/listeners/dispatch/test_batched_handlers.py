@@ -4,9 +4,9 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.checkpoints.models import SqliteModel
 from tests.support.checkpoint_texts import without_id
 from tests.support.listening import listen, run_for, running
+from tests.support.read_models import SqliteModel
 from tests.support.server import promptly, unique
 from trio_extreme import ALL, STOP, Handlers, NewEvent, Park, Retry, Stop
 

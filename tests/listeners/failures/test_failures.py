@@ -7,10 +7,10 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from tests.checkpoints.models import AlchemyModel, SqliteModel, store_of_the_guide
 from tests.sessions.steps import always_both_protocols
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, run_for, running
+from tests.support.read_models import AlchemyModel, SqliteModel, store_of_the_guide
 from tests.support.server import unique
 from trio_extreme import (
     ALL,

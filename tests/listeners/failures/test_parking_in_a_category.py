@@ -5,10 +5,10 @@ import re
 import pytest
 import trio
 
-from tests.documents.pages import read_page
 from tests.sessions.steps import always_both_protocols
 from tests.support.helpers import new_events
 from tests.support.listening import listen, running
+from tests.support.pages import read_page
 from tests.support.two_replicas import postgres_service, service
 from trio_extreme import GroupListener, Handlers, Park, Retry
 from trio_extreme.embedded import open_node

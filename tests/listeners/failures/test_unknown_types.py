@@ -6,8 +6,8 @@ from dataclasses import dataclass
 import pytest
 import trio
 
-from tests.checkpoints.models import SqliteModel
 from tests.support.listening import listen, run_for
+from tests.support.read_models import SqliteModel
 from trio_extreme import (
     START,
     DeadLetter,

@@ -5,10 +5,10 @@ from contextlib import suppress
 import pytest
 import trio
 
-from tests.bridge.using import until
-from tests.checkpoints.own_stores import in_shops, shop
+from tests.support.bridge_apis import until
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
+from tests.support.own_stores import in_shops, shop
 from trio_extreme import (
     START,
     DeadLetter,

@@ -1,7 +1,7 @@
 import pytest
 
-from tests.checkpoints.models import SETUP, PostgresModel, SqliteModel
 from tests.listeners.gaps.shop import Shop
+from tests.support.read_models import SETUP, PostgresModel, SqliteModel
 from trio_extreme import SqliteCheckpoints, open_connection
 from trio_extreme.checkpoints.threads import run_inline
 from trio_extreme.embedded import open_node

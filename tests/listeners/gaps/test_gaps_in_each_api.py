@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.checkpoints.models import PostgresModel, SqliteModel
 from tests.listeners.gaps.shop import BOTH, Shop
 from tests.support.apis import each_api
+from tests.support.read_models import PostgresModel, SqliteModel
 from trio_extreme import DeadLetter, Filter
 from trio_extreme.testing import serve_event_store
 

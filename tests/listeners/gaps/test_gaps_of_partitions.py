@@ -3,8 +3,8 @@
 import pytest
 import trio
 
-from tests.checkpoints.models import until
 from tests.listeners.gaps.shop import BOTH
+from tests.support.read_models import until
 from trio_extreme import ALL, END, CheckpointError, NewEvent, run_listeners
 
 pytestmark = [pytest.mark.slow, pytest.mark.postgres]

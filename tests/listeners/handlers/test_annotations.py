@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from tests.bridge.using import AIO, BLOCKING, in_face
-from tests.testing.scratch import Trio
+from tests.support.bridge_apis import AIO, BLOCKING, in_face
+from tests.support.scratch_databases import Trio
 from trio_extreme import (
     STOP,
     InvalidArgument,

@@ -13,11 +13,11 @@ import pytest
 import trio
 from opentelemetry import trace
 
-from tests.bridge import using
-from tests.checkpoints.models import blocks_of
+from tests.support import bridge_apis as using
 from tests.support.apis import each_api, handle_until
 from tests.support.listening import listen, run_for, running
 from tests.support.postgres import query
+from tests.support.read_models import blocks_of
 from tests.telemetry.conftest import Recorder
 from trio_extreme import (
     ALL,

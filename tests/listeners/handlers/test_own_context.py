@@ -13,9 +13,9 @@ from sqlalchemy.orm import sessionmaker
 from trio.testing import MockClock
 
 from tests.bridge.conftest import server, settings
-from tests.bridge.using import BLOCKING, in_face, opened, until
 from tests.sessions.sweep import default_ctrl_c
 from tests.support.apis import each_api, handle_until
+from tests.support.bridge_apis import BLOCKING, in_face, opened, until
 from tests.support.helpers import new_events
 from trio_extreme import (
     ALL,

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 import pytest
 import trio
 
-from tests.checkpoints.own_stores import in_shops, shop
 from tests.support.listening import listen, running
+from tests.support.own_stores import in_shops, shop
 from trio_extreme import (
     EventTypes,
     Handlers,

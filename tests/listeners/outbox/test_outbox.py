@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from tests.support.listening import logged
+from tests.support.outbox_mail import Mail, order, settle
 from tests.support.service_user import ADMIN, GROUP
 from trio_extreme import (
     ALL,
@@ -41,34 +42,6 @@ from trio_extreme.embedded import open_node, run_inline
 @pytest.fixture(params=["4.1.1", "26.1"])
 def version(request):
     return request.param
-
-
-class Mail:
-    """A handler that keeps the data of its events, and hangs or fails for some."""
-
-    def __init__(self, *, hangs=(), fails=(), seconds=0):
-        self.sent = []
-        self.hangs, self.fails, self.seconds = hangs, fails, seconds
-
-    async def __call__(self, event):
-        if event.json() in self.fails:
-            raise OSError
-        await trio.sleep(float("inf") if event.json() in self.hangs else self.seconds)
-        self.sent.append(event.json())
-
-    def of(self, *types):
-        handlers = Handlers()
-        handlers.on(*types)(self)
-        return handlers
-
-
-async def order(conn, number, stream="order-1", type="Placed"):
-    return await conn.append(stream, NewEvent.json(type, number))
-
-
-async def settle(*outboxes):
-    async with run_listeners(*outboxes) as running:
-        await running.settle()
 
 
 async def count_log(conn):

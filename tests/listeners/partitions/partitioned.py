@@ -5,8 +5,8 @@ from collections import defaultdict
 import pytest
 import trio
 
-from tests.checkpoints.models import until
 from tests.support.postgres import query
+from tests.support.read_models import until
 from trio_extreme import ALL, Filter, Listener, ListenerState, NewEvent, PostgresCheckpoints
 
 SETUP = "CREATE TABLE IF NOT EXISTS handled (turn BIGSERIAL, stream TEXT, number INTEGER, pid INTEGER)"

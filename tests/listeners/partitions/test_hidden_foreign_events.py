@@ -5,11 +5,11 @@ from contextlib import asynccontextmanager, nullcontext
 import pytest
 import trio
 
-from tests.checkpoints.models import until
 from tests.listeners.partitions.partitioned import SETUP, handled, owned, record, rows
 from tests.sessions.steps import GRPC, TCP
 from tests.support.listening import running
 from tests.support.postgres import query
+from tests.support.read_models import until
 from trio_extreme import (
     HistoryIncomplete,
     Listener,

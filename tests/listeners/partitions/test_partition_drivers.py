@@ -4,10 +4,10 @@ import threading
 
 import pytest
 
-from tests.bridge.using import BLOCKING, until, write
-from tests.checkpoints.drivers import DRIVERS, Alchemy, each_driver, inserting, replicas
-from tests.checkpoints.shop import settings
 from tests.listeners.partitions.partitioned import owned
+from tests.support.bridge_apis import BLOCKING, until, write
+from tests.support.driver_fixtures import settings
+from tests.support.drivers import DRIVERS, Alchemy, each_driver, inserting, replicas
 from tests.support.postgres import query
 from trio_extreme import InvalidArgument, blocking
 

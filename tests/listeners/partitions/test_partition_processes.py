@@ -8,14 +8,14 @@ from random import Random
 import pytest
 import trio
 
-from tests.checkpoints.models import until
 from tests.listeners.partitions.partitioned import Shop, clear, handled, rows, until_shared
 from tests.listeners.partitions.partitioned_replica import BROKEN, CHILDREN, FLAKY, KEYS, PARENTS
 from tests.listeners.runners.patching import Patcher
-from tests.listeners.runners.processes import node, start, suffer, url_of
 from tests.sessions.steps import GRPC, TCP
 from tests.support.listening import running
 from tests.support.postgres import free_port, query
+from tests.support.read_models import until
+from tests.support.replica_processes import node, start, suffer, url_of
 from trio_extreme import (
     ConnectionLost,
     NewEvent,

@@ -5,7 +5,7 @@ import sys
 import time
 from pathlib import Path
 
-from tests.checkpoints.drivers import DRIVERS, Own, Replica
+from tests.support.drivers import DRIVERS, Own, Replica
 from trio_extreme import Park, Settings
 
 

@@ -6,12 +6,12 @@ from functools import partial
 import pytest
 import trio
 
-from tests.checkpoints.models import AlchemyModel, SqliteModel
-from tests.listeners.dead_letters.bank import SETUP, TABLE, Bank
 from tests.sessions.steps import always_both_protocols
+from tests.support.bank import SETUP, TABLE, Bank
 from tests.support.checkpoint_texts import without_id
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
+from tests.support.read_models import AlchemyModel, SqliteModel
 from trio_extreme import (
     ALL,
     END,

@@ -8,18 +8,18 @@ import psycopg
 import pytest
 import trio
 
-from tests.bridge.using import AIO, BLOCKING, write
-from tests.checkpoints.drivers import MYSQL_DRIVERS, Alchemy, Django, each_driver, inserting, replicas
-from tests.checkpoints.hooks import publishing
-from tests.checkpoints.models import ROWS, SETUP, PostgresModel, SqliteModel, until
-from tests.checkpoints.shop import settings
-from tests.listeners.dead_letters.bank import TABLE
 from tests.listeners.partitions.partitioned import Shop, handled, record, rows, until_shared
 from tests.sessions.steps import GRPC
+from tests.support.bank import TABLE
+from tests.support.bridge_apis import AIO, BLOCKING, write
+from tests.support.commit_hooks import publishing
+from tests.support.driver_fixtures import settings
+from tests.support.drivers import MYSQL_DRIVERS, Alchemy, Django, each_driver, inserting, replicas
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
 from tests.support.mariadb import mariadb, mariadb_server
 from tests.support.postgres import PASSWORD, query
+from tests.support.read_models import ROWS, SETUP, PostgresModel, SqliteModel, until
 from trio_extreme import START, STOP, CheckpointError, DeadLetter, PostgresCheckpoints
 from trio_extreme.checkpoints.sql.dead_letters import CREATE
 from trio_extreme.embedded import open_node

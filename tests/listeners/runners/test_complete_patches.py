@@ -6,13 +6,13 @@ import pytest
 import trio
 from psycopg.conninfo import make_conninfo
 
-from tests.checkpoints.models import PostgresModel, SqliteModel, until
 from tests.sessions.steps import always_both_protocols
 from tests.support.database_clock import jumping_between_statements
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
 from tests.support.load_balancer import behind_load_balancer
 from tests.support.postgres import query
+from tests.support.read_models import PostgresModel, SqliteModel, until
 from tests.support.service_user import ADMIN
 from trio_extreme import (
     ALL,

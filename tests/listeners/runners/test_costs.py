@@ -6,10 +6,10 @@ from collections import Counter
 import pytest
 import trio
 
-from tests.checkpoints.models import PostgresModel, until
 from tests.sessions.steps import always_both_protocols
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
+from tests.support.read_models import PostgresModel, until
 from trio_extreme import ALL, STOP, Filter, MemoryCheckpoints, NewAppend, NewEvent, open_connection
 from trio_extreme.checkpoints.drivers.base import Connection
 from trio_extreme.embedded import open_node

@@ -5,11 +5,11 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from tests.checkpoints.models import PostgresModel, until
 from tests.listeners.partitions.partitioned import owned
 from tests.sessions.steps import GRPC, TCP
 from tests.support.helpers import new_events
 from tests.support.listening import listen, running
+from tests.support.read_models import PostgresModel, until
 from tests.support.service_user import open_service_node
 from trio_extreme import ListenerState, open_connection
 

@@ -11,16 +11,16 @@ from random import Random
 import pytest
 import trio
 
-from tests.checkpoints.drivers import DRIVERS
-from tests.checkpoints.hosted import Hosted
-from tests.checkpoints.models import PostgresModel, SqliteModel, until
 from tests.listeners.runners.patching import Patcher
-from tests.listeners.runners.processes import Table, node, start, suffer, url_of
 from tests.listeners.runners.replica import SETUP
 from tests.sessions.steps import GRPC, TCP
 from tests.support.checkpoint_texts import without_id
+from tests.support.drivers import DRIVERS
 from tests.support.helpers import new_events
+from tests.support.hosted_databases import Hosted
 from tests.support.listening import Seen, listen, running
+from tests.support.read_models import PostgresModel, SqliteModel, until
+from tests.support.replica_processes import Table, node, start, suffer, url_of
 from trio_extreme import (
     ConnectionLost,
     FileCheckpoints,

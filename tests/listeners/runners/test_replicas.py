@@ -7,11 +7,11 @@ from math import inf
 import pytest
 import trio
 
-from tests.checkpoints.models import AlchemyModel, PostgresModel, SqliteModel, until
 from tests.sessions.steps import always_both_protocols
 from tests.support.checkpoint_texts import without_id
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
+from tests.support.read_models import AlchemyModel, PostgresModel, SqliteModel, until
 from trio_extreme import (
     ALL,
     END,

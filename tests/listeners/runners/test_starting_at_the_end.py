@@ -7,9 +7,9 @@ from queue import Queue
 import pytest
 import trio
 
-from tests.checkpoints.models import PostgresModel, SqliteModel
 from tests.support.apis import each_api
 from tests.support.helpers import new_events
+from tests.support.read_models import PostgresModel, SqliteModel
 from trio_extreme import END, InvalidArgument, OperationTimedOut, ReadModelVersion
 from trio_extreme.testing import serve_event_store
 

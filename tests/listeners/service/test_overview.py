@@ -9,11 +9,11 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-from tests.bridge.using import in_thread
-from tests.checkpoints.models import SqliteModel
-from tests.checkpoints.own_stores import in_shops, shop
-from tests.listeners.dead_letters.bank import SETUP, Bank
+from tests.support.bank import SETUP, Bank
+from tests.support.bridge_apis import in_thread
 from tests.support.listening import Seen, listen, run_for
+from tests.support.own_stores import in_shops, shop
+from tests.support.read_models import SqliteModel
 from trio_extreme import (
     CheckpointError,
     DeadLetter,

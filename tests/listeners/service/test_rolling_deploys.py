@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from tests.checkpoints.models import until
-from tests.listeners.runners.processes import start, url_of
 from tests.sessions.steps import TCP
+from tests.support.read_models import until
+from tests.support.replica_processes import start, url_of
 from trio_extreme import (
     ALL,
     START,

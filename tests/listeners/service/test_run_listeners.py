@@ -9,10 +9,10 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-from tests.checkpoints.models import SqliteModel
 from tests.support.checkpoint_texts import without_id
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
+from tests.support.read_models import SqliteModel
 from tests.support.service_user import ADMIN
 from trio_extreme import (
     ALL,

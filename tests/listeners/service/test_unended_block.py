@@ -8,8 +8,8 @@ from contextlib import AsyncExitStack
 import pytest
 import trio
 
-from tests.bridge.using import AIO, PATIENCE, until, wait_until
 from tests.support.apis import each_api
+from tests.support.bridge_apis import AIO, PATIENCE, until, wait_until
 from trio_extreme import Listener, MemoryCheckpoints, NewEvent, aio, blocking, run_listeners
 from trio_extreme.testing import serve_event_store
 

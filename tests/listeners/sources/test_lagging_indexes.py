@@ -3,13 +3,13 @@
 import pytest
 import trio
 
-from tests.checkpoints.models import PostgresModel, SqliteModel
 from tests.support.checkpoint_texts import without_id
 from tests.support.database_clock import jumping_between_statements
 from tests.support.helpers import new_events
 from tests.support.index_lag import IndexLag
 from tests.support.indexes import GENERATIONS, connect, open_with_tcp
 from tests.support.listening import Seen, listen, running
+from tests.support.read_models import PostgresModel, SqliteModel
 from trio_extreme import ALL, ANY, CheckpointError, Filter, NewEvent
 from trio_extreme.embedded.grpc import indexes, reading
 

@@ -5,9 +5,9 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 import trio
 
-from tests.listeners.sources.restoring import Servers
 from tests.support.helpers import new_events
 from tests.support.listening import listen
+from tests.support.restored_server import Servers
 from trio_extreme import ALL, CheckpointError, Event, Filter, Reconnected, open_connection
 from trio_extreme.embedded import open_node
 

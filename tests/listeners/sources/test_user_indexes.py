@@ -3,11 +3,11 @@
 import pytest
 import trio
 
-from tests.listeners.sources.restoring import problem_of
 from tests.support.apis import each_api
 from tests.support.helpers import new_events
 from tests.support.indexes import UserIndex, connect, follow, read
 from tests.support.listening import listen
+from tests.support.restored_server import problem_of
 from trio_extreme import (
     ALL,
     BadRequest,

@@ -5,9 +5,9 @@ from math import inf
 import pytest
 import trio
 
-from tests.checkpoints.models import AlchemyModel, PostgresModel, SqliteModel
 from tests.support.helpers import new_events
 from tests.support.listening import listen, running
+from tests.support.read_models import AlchemyModel, PostgresModel, SqliteModel
 from trio_extreme import ALL, FileCheckpoints, Filter
 
 

@@ -1,0 +1,1 @@
+from tests.grpc.conftest import client, handlers, node, scene, version  # noqa: F401 - fixtures
