@@ -239,6 +239,9 @@ def check_writing(maker, body, happened):
         happened["refused"] += 1
         return
     assert types.encode(body).data == new.data
+    if "computed" not in repr(body):
+        plain = TypeAdapter(type(body)).dump_python(body, mode="json", by_alias=True)
+        assert new.data == NewEvent.json("Body", plain).data
     read = types.decode(recorded(new.type, new.data))
     assert_same_meaning(content(body, Decimal), content(read, Decimal))
     assert not is_dataclass(body) or getattr(read, "computed", 0) == getattr(body, "computed", 0)

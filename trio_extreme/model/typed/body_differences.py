@@ -38,10 +38,17 @@ def is_identical(written: Any, read: Any) -> bool:
         ours, theirs = get_values(written), get_values(read)
     else:
         return written is read or (kind in _SCALARS and bool(written == read))
-    kinds = [*map(type, ours)]
-    if kinds != [*map(type, theirs)]:
+    if len(ours) != len(theirs):
         return False
-    return bool(ours == theirs) if _SCALARS.issuperset(kinds) else all(map(is_identical, ours, theirs, strict=True))
+    for index, one in enumerate(ours):
+        other = theirs[index]
+        # Most values are scalars, and a call for each would double the time.
+        if (kind := type(one)) in _SCALARS:
+            if kind is not type(other) or one != other:
+                return False
+        elif one is not other and not is_identical(one, other):
+            return False
+    return True
 
 
 class Comparison:
