@@ -3,6 +3,7 @@
 Rule 1: the log has the order of the lines, except for placeholders. An export learns late where a hidden stream ends,
 so such a placeholder goes back to the position of its event. Otherwise it would follow the checkpoints of consumers.
 Rule 2: a target's record knows a backup by its first and its last line, wherever rule 1 puts the placeholders.
+A newer backup of the same server lacks those events if they have been truncated or deleted since.
 """
 
 import sqlite3
@@ -33,6 +34,7 @@ that were hidden only while the export ran.
 """
 
 _MILLISECOND = timedelta(milliseconds=1)
+_BY_NUMBER = "stream = ? AND number = ?"
 
 _SCHEMA = """
 CREATE TABLE events (commit_ INTEGER, prepare INTEGER, stream TEXT, number INTEGER, is_real INTEGER, created INTEGER,
@@ -218,9 +220,24 @@ class Backup(Source):
         query = "SELECT max(number) + 1 FROM events WHERE stream = ? AND created < ?"
         return self._value(query, stream, oldest) or 0
 
-    async def has_log(self, first: SourceEvent | None, _last: SourceEvent | None, /) -> bool:
-        oldest = await self.event_at(None)
-        return first is None or (oldest is not None and SourceEvent.of(oldest) == first)
+    async def has_log(self, first: SourceEvent | None, last: SourceEvent | None, /) -> bool | None:
+        if first is None or ((found := await self.event_at(first.position)) and SourceEvent.of(found) == first):
+            return True
+        if not self._hides(first):
+            return False
+        if last is None or self._hides(last):
+            return None
+        return any(str(one.id) == last.id for one in self._select(_BY_NUMBER, last.stream, last.number))
+
+    def _hides(self, earlier: SourceEvent) -> bool:
+        """Return whether the backup lacks an event of an earlier one, and its server may have hidden that event."""
+        stream = earlier.stream.removeprefix(HIDDEN)
+        if any(self._select(f"{_BY_NUMBER} AND is_real", stream, earlier.number)):
+            return False
+        if (end := self.end_of(stream)) is not None:
+            return end >= earlier.number
+        # A backup has no placeholder for the server's own streams, such as expired statistics.
+        return self._is_hard_deleted(stream) or self._last(metastream(stream)) is not None
 
     async def resume_after(self, last: SourceEvent | None) -> Position | None:
         # Another export of the same server may have other events before that position, so it is all or nothing.

@@ -143,7 +143,8 @@ class Admission:
                 msg = f"the target was filled with other options ({options}); {remedy}, or copy to an empty server"
                 raise CopyStopped(msg, PROGRESS)
         if pair.record.entries and not (pair.entries or pair.opposite or self.merge):
-            msg = f"the target was filled from another server; to add this source to it, use {MERGE}"
+            backup = ", or from a backup without any of these events" if isinstance(pair.source, Backup) else ""
+            msg = f"the target was filled from another server{backup}; to add this source to it, use {MERGE}"
             raise CopyStopped(msg, PROGRESS)
 
     def _refuse_other_options(self, entry: Entry) -> None:

@@ -17,6 +17,7 @@ from trio_extreme.copying.writing.number_assignment import other_event
 from trio_extreme.copying.writing.placeholders import PLACEHOLDER_TYPE
 from trio_extreme.errors import CopyStopped, StreamDeleted
 from trio_extreme.model.events import Event, LogEvent
+from trio_extreme.model.metadata import metastream
 from trio_extreme.model.values import Position
 
 MERGE = "--merge (merge=True)"
@@ -144,6 +145,7 @@ class Conflicts:
         if event := _last_real_event(changes):
             await self._refuse_other_event(event)
             await self._refuse_other_end(changes)
+            await self._refuse_deleting_later_event(event)
         current = await self._foreign_metadata(changes)
         if current is None or (self.merge and self.entry) or await self._has_lost_its_group(stream):
             return
@@ -193,6 +195,22 @@ class Conflicts:
                 return
             if self.selection.convert(last, stream) is not None:
                 raise other_event(stream, other.original.number)
+
+    async def _refuse_deleting_later_event(self, event: Event) -> None:
+        """Raise `CopyStopped` if a backup would delete a stream that is longer on the target than it ever was."""
+        source = self.pair.source
+        stream = event.stream
+        # Format 1 does not say where a deleted stream ended.
+        if not (isinstance(source, Backup) and source.has_positions) or await source.last_number(stream) is not None:
+            return
+        if event.number <= source.end_before_tombstone(stream):
+            return
+        if self.entry and await source.resume_after(self.entry.last) is not None:
+            return
+        is_deleted = await source.is_hard_deleted(stream) or is_soft_delete(await source.last_event(metastream(stream)))
+        if is_deleted and await self.pair.target.event(stream, event.number) is not None:
+            problem = f"the backup deletes stream {stream!r}, and never had the target's event {event.number}"
+            raise CopyStopped(f"{problem}; delete that stream yourself, or restore to an empty server", stream)
 
     async def _is_shared(self, event: Event) -> bool:
         """Return whether the source has used the name of an event's stream, and no copy is known to have written it."""
