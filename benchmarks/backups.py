@@ -105,7 +105,7 @@ def _measure(shape: _Shape, events: int, *, has_all: bool) -> dict[str, _Cost]:
         assert json.loads(result.read_bytes()) == {"events": events}
         if has_all:
             with _empty_node() as target:
-                costs["import"] = _run("import", "--url", target, reads=backup)
+                costs["import"] = _run("import", "--url", target, reads=log)
             with _empty_node() as target:
                 costs["copy"] = _run("copy", "--cut-over", source, target)
     return costs

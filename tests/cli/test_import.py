@@ -108,7 +108,7 @@ def test_links_under_another_name_need_their_events_under_the_old_one(cli, serve
     exported = cli("export people").out
     assert (cli("import --stream copy", stdin=exported).code, read_data("copy")) == (0, "11")
     result = cli("import --stream copy --url", start_server().url, stdin=exported)
-    assert (result.code, "links of 'copy' are left out" in result.err) == (1, True)
+    assert (result.code, "links of stream 'copy' are left out" in result.err) == (1, True)
 
 
 def test_a_repeated_id_is_imported_once(cli):

@@ -167,7 +167,7 @@ def test_verify_needs_no_server_and_no_password(monkeypatch, closed_port):
     assert run("verify -", stdin=sealed(2)).err == "the backup is complete: 2 lines\n"
 
 
-def test_append_and_plain_import_accept_a_backup(cli):
+def test_append_and_plain_import_accept_lines_with_a_checksum(cli):
     assert cli("append s", stdin=sealed(2)).err == "2 events appended to s\n"
     assert cli("import", stdin=sealed(2)).err == "2 events imported\n"
 

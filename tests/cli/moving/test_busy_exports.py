@@ -129,7 +129,7 @@ def test_an_export_of_streams_fails_if_events_were_truncated_meanwhile(admin, se
     with at_each_write(lambda: server.call(lambda conn: conn.update_metadata("cut", truncate_before=before))):
         result = admin(f"export first cut {options}")
     assert "".join(str(line["number"]) for line in result.json_lines(1) if line["stream"] == "cut") == expected
-    assert "a truncation or deletion of 'cut'" in result.err
+    assert "a truncation or deletion of stream 'cut'" in result.err
     assert admin(f"export first cut {options}").code == 0
 
 
@@ -138,22 +138,8 @@ def test_a_part_of_the_log_fails_if_events_were_deleted_meanwhile(admin, server,
     server.append("cart", *numbered(2))
     with once_the_end_is_fixed(lambda conn: conn.delete_stream("cart", expected=ANY)):
         result = admin(f"export $all {option}")
-    assert (result.code, "a truncation or deletion of 'cart'" in result.err) == (1, True)
+    assert (result.code, "a truncation or deletion of stream 'cart'" in result.err) == (1, True)
     assert admin(f"export $all {option}").code == 0
-
-
-def test_a_plain_import_fails_for_events_that_only_a_restore_uses(admin, server, start_server):
-    for stream in ("cart", "soft", "hard"):
-        server.append(stream, *numbered(2))
-    server.delete("soft", hard=False)
-    server.delete("hard", hard=True)
-    for name in "abc":
-        server.call(lambda conn, name=name: conn.create_persistent("jobs", name))
-    with once_the_end_is_fixed(lambda conn: conn.delete_stream("cart", expected=ANY)):
-        backup = admin("export $all").out
-    result = admin("import --url", start_server().admin_url, stdin=backup)
-    assert (result.code, "events or metadata of 'cart' may be missing" in result.err) == (1, True)
-    assert admin("import --partial --url", start_server().admin_url, stdin=backup).code == 0
 
 
 # --- random changes

@@ -5,7 +5,7 @@ import pytest
 from tests.cli.shell import numbered
 from trio_extreme import NewEvent
 
-WRONG = "links of 'disputed' are left out, because they would lead to other events"
+WRONG = "links of stream 'disputed' are left out, because they would lead to other events"
 
 
 @pytest.fixture
@@ -21,7 +21,7 @@ def linked(admin, server):
     return admin("read disputed --format %d --url", server.admin_url).out
 
 
-@pytest.mark.parametrize("streams", ["order-1 disputed", "disputed order-1", "$all"])
+@pytest.mark.parametrize("streams", ["order-1 disputed", "disputed order-1", "$all --exclude-system"])
 @pytest.mark.parametrize("cause", [None, "truncated source", "own events"])
 def test_a_link_arrives_only_if_its_event_keeps_its_number(admin, server, target, streams, cause):
     server.append("order-1", *numbered(3))
@@ -37,17 +37,11 @@ def test_a_link_arrives_only_if_its_event_keeps_its_number(admin, server, target
     assert linked(admin, target) == ("az" if cause else "a1z")
 
 
-@pytest.mark.parametrize("loss", ["truncated", "deleted"])
-def test_a_link_to_a_lost_event_does_not_lead_to_another(admin, server, target, loss):
-    server.append("order-1", *numbered(1))
+def test_a_link_to_a_lost_event_does_not_lead_to_another(admin, server, target):
+    server.append("order-1", *numbered(2))
     server.append("disputed", link("0@order-1"))
-    if loss == "truncated":
-        server.append("order-1", *numbered(1, 1))
-        admin("meta set order-1 --truncate-before 1")
-    else:
-        server.delete("order-1", hard=False)
-        target.append("order-1", *numbered(1, 7))
-    result = admin("import --no-delete --url", target.admin_url, stdin=admin("export $all").out)
+    admin("meta set order-1 --truncate-before 1")
+    result = admin("import --url", target.admin_url, stdin=admin("export $all --exclude-system").out)
     assert (result.code, WRONG in result.err, linked(admin, target)) == (1, True, "")
 
 

@@ -101,7 +101,7 @@ def test_a_scavenge_that_began_before_the_backup_counts_without_a_later_report(a
     server.append("account", *numbered(3))
     server.append("$scavenges-1", NewEvent.json("$scavengeStarted", {}))
     with once_the_end_is_fixed(lambda conn: conn.delete_stream("account", expected=ANY, hard=True)):
-        assert "a scavenge running while 'account' hid events" in admin("export $all").err
+        assert "a scavenge running while stream 'account' hid events" in admin("export $all").err
 
 
 @pytest.mark.parametrize("options", ["", "--count 1000"])

@@ -1,4 +1,4 @@
-"""`export '$all'` with `import --restore` and `translate`, and what plain `import` makes of a backup."""
+"""`export '$all'` with `import --restore` and `translate`, and what plain `import` leaves out."""
 
 import json
 import time
@@ -11,7 +11,7 @@ import trio
 from tests.cli.exporting import numbers, wait_for_links
 from tests.cli.shell import numbered
 from tests.support.copying import EAGER, EMITTED, read, shown
-from trio_extreme import Acl, Connection, Filter, NakAction, NewEvent, StreamDeleted, StreamMetadata, open_connection
+from trio_extreme import Connection, Filter, NakAction, NewEvent, StreamDeleted, open_connection
 
 
 @pytest.fixture
@@ -200,75 +200,12 @@ def test_options_of_the_other_kind_of_import_are_refused(cli, options):
 # --- plain import
 
 
-@pytest.mark.parametrize("is_metadata_first", [False, True])
-def test_an_import_hides_no_renumbered_events(admin, server, other, is_metadata_first):
-    steps = [lambda: server.append("s", *numbered(5)), lambda: truncate(server, "s", 3)]
-    for step in steps[::-1] if is_metadata_first else steps:
-        step()
-    server.append("empty", *numbered(2))
-    truncate(server, "empty", 2)
-    backup = admin("export $all").out
-    for _ in range(2):
-        assert admin("import --url", other.admin_url, stdin=backup).code == 0
-    for stream in ("s", "empty"):
-        other.append(stream, NewEvent("new"))
-    assert [numbers(other, stream) for stream in ("s", "empty")] == [[0, 1, 2], [0]]
-
-
-def test_a_mirror_keeps_the_truncation_of_a_stream_that_keeps_its_numbers(admin, server, other):
+def test_a_second_restore_carries_a_truncation(admin, server, other):
     server.append("s", *numbered(5))
-    admin("import --url", other.admin_url, stdin=admin("export $all").out)
-    truncate(server, "s", 3)
-    assert admin("import --url", other.admin_url, stdin=admin("export $all").out).code == 1
-    assert numbers(other, "s") == [0, 1, 2, 3, 4]
-    admin("import --mirror --url", other.admin_url, stdin=admin("export $all").out)
+    for before in (0, 3):
+        truncate(server, "s", before)
+        assert admin("import --restore --url", other.admin_url, stdin=admin("export $all").out).code == 0
     assert numbers(other, "s") == [3, 4]
-
-
-@pytest.fixture(params=["TCP", "gRPC"])
-def url(request, other, grpc):
-    return grpc if request.param == "gRPC" else other.admin_url
-
-
-@pytest.mark.parametrize(("options", "length"), [("--mirror", 2), ("--mirror --no-delete", 1)])
-def test_a_mirror_keeps_a_longer_stream_and_with_no_delete_any_that_has_events(
-    admin, server, other, url, *, options, length
-):
-    carts = ["-cart", *(f"cart-{number:02}" for number in range(11))]
-    for stream in (*carts, "unused"):
-        server.append(stream, *numbered(1))
-        server.delete(stream, hard=False)
-    for stream in carts:
-        other.append(stream, *numbered(length))
-    other.call(lambda conn: conn.update_metadata("cart-00", max_count=5))
-    result = admin(f"import {options} --url", url, stdin=admin("export $all").out)
-    assert [line["stream"] for line in result.json_lines(0 if "--no-delete" in options else 1)] == ["$$unused"]
-    assert [numbers(other, stream) for stream in carts] == [list(range(length))] * len(carts)
-    assert other.call(lambda conn: conn.get_metadata("cart-00")) == StreamMetadata(max_count=5)
-
-
-@pytest.mark.parametrize("last", [{"stream": "cart"}, {"stream": "$$cart", "type": "$metadata", "data": {}}])
-def test_an_import_suggests_no_deletion_of_a_stream_that_the_input_recreates(admin, server, last):
-    server.append("cart", *numbered(1))
-    deletion = {"stream": "$$cart", "type": "$metadata", "data": {"$tb": 2**63 - 1}}
-    text = "\n".join(json.dumps({"id": str(uuid4()), "type": "x"} | line) for line in (deletion, last))
-    assert admin("import --mirror --no-delete", stdin=text).err == "1 event imported\n"
-
-
-@pytest.mark.parametrize("is_incremental", [False, True])
-def test_repeated_imports_carry_a_soft_delete_to_a_mirror(admin, server, other, url, is_incremental):
-    server.append("cart", *numbered(2))
-    assert admin("import --url", url, stdin=admin("export $all").out).code == 0
-    server.delete("cart", hard=False)
-    exported = admin("export $$cart" if is_incremental else "export $all").out
-    assert admin("import --mirror --url", url, stdin=exported).code == 0
-    assert other.call(lambda conn: conn.last_number("cart")) is None
-
-
-def test_no_delete_does_not_go_with_a_restore(admin):
-    result = admin("import --restore --no-delete", stdin="")
-    assert result.code == 2
-    assert "--no-delete does not go with --restore" in result.err
 
 
 @pytest.mark.parametrize("options", ["--batch 2", "--restore"])
@@ -283,32 +220,12 @@ def test_events_that_share_an_id_are_all_imported_once(admin, server, other, opt
 
 def test_an_import_leaves_out_what_servers_and_projections_write(admin, server, other):
     server.append("order-1", *numbered(1))
-    server.append("$$invoices", NewEvent.json("$metadata", {}))
+    server.append("$audit", *numbered(1))
     server.append("invoices", NewEvent("Invoice", b"{}", EMITTED))
     admin("user create jane --password-stdin", stdin="sesame")
-    wait_for_links(server, "$ce-order", 1)
-    backup = admin("export $all").out
-    result = admin("import --url", other.admin_url, stdin=backup)
-    assert result.values("stream") == [("order-1",), ("$$invoices",)]
-    assert "left out that servers write ('$" in result.err
-    assert "1 stream left out that projections write ('invoices'); see --emitted" in result.err
-    assert admin("import --emitted --url", other.admin_url, stdin=backup).values("imported") == [(0,), (0,), (1,)]
-
-
-def test_an_import_writes_an_applications_own_system_stream(admin, server, other):
-    server.append("$audit", *numbered(2))
-    server.call(lambda conn: conn.update_metadata("$audit", max_count=5))
-    for exported, imported in (("$audit", [("$audit", 2)]), ("$all", [("$audit", 0), ("$$$audit", 1)])):
-        result = admin("import --url", other.admin_url, stdin=admin(f"export {exported}").out)
-        assert result.values("stream", "imported") == imported
-
-
-@pytest.mark.parametrize("exported", ["$all", "$$$ce-order"])
-def test_a_mirror_gets_the_rights_that_an_operator_set_on_a_projected_stream(admin, server, other, exported):
-    for each in (server, other):
-        each.append("order-1", *numbered(2))
-        wait_for_links(each, "$ce-order", 2)
-    server.call(lambda conn: conn.update_metadata("$ce-order", acl=Acl(read=["jane"]), truncate_before=1))
-    result = admin("import --mirror --url", other.admin_url, stdin=admin(f"export {exported}").out)
-    assert [stream for (stream,) in result.values("stream") if stream != "order-1"] == ["$$$ce-order"]
-    assert other.call(lambda conn: conn.get_metadata("$ce-order")) == StreamMetadata(acl=Acl(read=["jane"]))
+    exported = admin("export order-1 $audit invoices $users").out
+    result = admin("import --partial --url", other.admin_url, stdin=exported)
+    assert result.values("stream") == [("order-1",), ("$audit",)]
+    assert "left out stream '$users', which servers write; see --stream" in result.err
+    assert "left out stream 'invoices', which projections write; see --emitted" in result.err
+    assert admin("import --emitted --url", other.admin_url, stdin=exported).values("imported") == [(0,), (0,), (1,)]

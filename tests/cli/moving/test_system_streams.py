@@ -12,7 +12,7 @@ from trio_extreme import Acl, NewEvent, StreamMetadata
 
 pytestmark = pytest.mark.slow
 
-WAYS = ["copy", "restore", "import"]
+WAYS = ["copy", "restore"]
 STREAMS = ["$server-info", "$UserIndex-orders", "$all-indexes", "$kontext/memories"]
 
 
@@ -59,7 +59,7 @@ def move(way, source, target):
         return run("copy --cut-over", source, target)
     backup = run("export $all --url", source).out
     assert all(f'"{stream}"' in backup for stream in STREAMS)
-    return run("import --url", target, *["--restore"] * (way == "restore"), stdin=backup)
+    return run("import --restore --url", target, stdin=backup)
 
 
 @pytest.mark.parametrize("way", WAYS)
@@ -73,7 +73,7 @@ def test_the_events_arrive_and_the_servers_own_streams_do_not(servers, way, is_p
     assert result.code == 0, result.err
     assert own_events(new) == before
     assert [event.number for event in use(new, lambda conn, _: read(conn, "orders-1"))] == [0, 1, 2]
-    assert ("lacks user-defined index 'orders'" in result.err) == (way != "import" and not is_prepared)
+    assert ("lacks user-defined index 'orders'" in result.err) == (not is_prepared)
     if way == "copy":
         checked = run("copy --check", *urls)
         assert (checked.code, "lacks user-defined index 'orders'" in checked.err) == (0, not is_prepared)

@@ -156,14 +156,6 @@ def test_a_repeated_import_into_a_new_stream_has_the_events_that_share_an_id(adm
     assert data_of(server, "merged") == [1, 2]
 
 
-def test_an_import_keeps_a_stream_that_the_source_has_deleted(admin, server, target):
-    server.append("cart", *numbered(2))
-    server.delete("cart", hard=False)
-    target.append("cart", *numbered(1, 7))
-    assert admin("import --no-delete --url", target.admin_url, stdin=admin("export $all").out).code == 0
-    assert data_of(target, "cart") == [7]
-
-
 def test_an_incomplete_backup_is_restored_and_translated_on_purpose(admin, server, target, tmp_path):
     server.append("orders", *numbered(3))
     backup = tmp_path / "backup.jsonl"
