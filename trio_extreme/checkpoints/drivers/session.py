@@ -14,7 +14,7 @@ from trio_extreme.checkpoints.drivers.checkpoint_facts import CheckpointFacts
 from trio_extreme.checkpoints.drivers.statement_gate import POLL_INTERVAL
 from trio_extreme.checkpoints.drivers.watchdog import cut_if_silent
 from trio_extreme.checkpoints.sql.errors import IN_FAILED_TRANSACTION, Cause, classify, code_of, first_line, leaves_of
-from trio_extreme.checkpoints.sql.session import OWN_TRANSACTION, Session
+from trio_extreme.checkpoints.sql.session import OWN_TRANSACTION, Session, State
 from trio_extreme.checkpoints.sql.statements import BY_DIALECT, MYSQL, MYSQL_NAME_AS_HEX, OTHER, Result
 from trio_extreme.checkpoints.sql.store import InUseByHooks
 from trio_extreme.checkpoints.sql.table_use import filled_in_mysql, filled_in_sqlite
@@ -104,6 +104,23 @@ class DriverSession(Session):
             return await self.connection.run(method, *args)
         finally:
             self._lock.release()
+
+    async def poll(self, sql: str, *parameters: object) -> list[tuple[Any, ...]] | None:
+        """Return the few rows of a periodic query, or None if a transaction or its hooks have the connection."""
+        await self._acquire()
+        try:
+            if self._state in (State.BEGUN, State.COMMITTED) or self.connection.has_pending_hooks:
+                return None
+            rows = await self.connection.fetch_short(sql, *parameters)
+        except CheckpointError:
+            raise
+        except self.driver_error as error:
+            raise self._explain(error) from error
+        finally:
+            self._lock.release()
+        # It is as good as a heartbeat.
+        self.connection.begun_at = monotonic()
+        return rows
 
     async def _acquire(self) -> None:
         # `acquire` always lets other tasks run first, which waiting for the server does anyway.

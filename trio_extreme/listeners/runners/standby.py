@@ -12,7 +12,7 @@ import trio
 
 from trio_extreme.listeners.failures.retry_logging import log_further_error
 from trio_extreme.listeners.progress import Progress
-from trio_extreme.listeners.waiting.store_polls import StorePolls
+from trio_extreme.listeners.waiting.store_polls import Change, StorePolls
 from trio_extreme.net.nursery import open_first_error_nursery
 from trio_extreme.net.polls import TICK
 
@@ -52,15 +52,8 @@ class Standby:
                     await do_other_work()
 
     async def _follow(self) -> None:
-        progress = self._progress
         while True:
-            change = await self._polls.until_checkpoint_may_differ(TICK, lambda: progress.stored_text)
-            async with self._turn:
-                if change is None:
-                    await progress.load(self._default)
-                elif change.known == progress.stored_text:
-                    progress.set_stored(change.found, self._default)
-                await self._on_load()
+            await self._update(await self._polls.until_checkpoint_may_differ(TICK, lambda: self._progress.stored_text))
 
     async def _serve_waiters(self) -> None:
         waiters = self._progress.waiters
@@ -70,6 +63,13 @@ class Standby:
             # A long wait needs no quick answer.
             await trio.sleep(min(max(_FIRST_DELAY, waiters.longest_wait / 4), _LONGEST_DELAY))
             if waiters.heap:
-                async with self._turn:
-                    await self._progress.load(self._default)
-                    await self._on_load()
+                await self._update(None)
+
+    async def _update(self, change: Change | None) -> None:
+        progress = self._progress
+        async with self._turn:
+            known, found = change or await self._polls.load(progress.stored_text)
+            # After a rebuild by another task, or a newer load, the text may be out of date.
+            if found != known == progress.stored_text:
+                progress.set_stored(found, self._default)
+                await self._on_load()

@@ -6,8 +6,6 @@ Rule 2: if the log has grown only a little, one read without a filter replaces a
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from math import inf
-from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 import trio
@@ -27,11 +25,15 @@ class _Watcher(Member):
     is_news: Callable[[Position], bool]
 
 
-class _Answer(NamedTuple):
+@dataclass
+class _Answer:
     server: int
+    tick: float
     head: Position
     #: The head of the previous answer, if the same server has given it.
     start: Position | None
+    #: The events between the two, once a listener has needed them.
+    events: list[Event] | None = None
 
 
 class LogEnd:
@@ -41,21 +43,25 @@ class LogEnd:
         self._conn = conn
         self._credentials = credentials
         self._turn = trio.Lock()
-        self._tick = -inf
         self._answer: _Answer | None = None
-        self._events: list[Event] | None = None
 
     async def find_head(self, server: int) -> Position:
         """Return the end of the log as of this tick. `server` is `Source.server`."""
+        if (head := self._current_head(server)) is not None:
+            return head
         async with self._turn:
-            tick = tick_before(trio.current_time())
-            known = self._answer if self._answer is not None and self._answer.server == server else None
-            if known is None or tick != self._tick:
+            if (head := self._current_head(server)) is None:
+                tick = tick_before(trio.current_time())
                 head = await self._conn.head(credentials=self._credentials)
-                self._answer = known = _Answer(server, head, None if known is None else known.head)
-                self._tick = tick
-                self._events = None
-            return known.head
+                known = self._answer
+                self._answer = _Answer(server, tick, head, known.head if known and known.server == server else None)
+            return head
+
+    def _current_head(self, server: int) -> Position | None:
+        known = self._answer
+        if known is None or (known.server, known.tick) != (server, tick_before(trio.current_time())):
+            return None
+        return known.head
 
     async def find_events(self, after: Position, head: Position, filter: Filter | None) -> Sequence[Event] | None:
         """Return the events between a checkpoint and a result of `find_head`, or None if the caller must read them."""
@@ -64,14 +70,16 @@ class LogEnd:
         # Only the server can apply an index, and its regular expressions are not Python's.
         if filter is not None and (filter.regex is not None or filter.prefixes[0].startswith("$idx-")):
             return None
-        async with self._turn:
-            assert self._answer is not None
-            _, end, start = self._answer
-            if end != head or start is None or not start <= after < end or end.commit - start.commit > _MAX_GROWTH:
-                return None
-            if self._events is None:
-                self._events = await self._read(start, end)
-            return [event for event in self._events if _matches(event, filter) and event.position > after]
+        answer = self._answer
+        if answer is None or answer.head != head or (start := answer.start) is None:
+            return None
+        if not start <= after < head or head.commit - start.commit > _MAX_GROWTH:
+            return None
+        if answer.events is None:
+            async with self._turn:
+                if answer.events is None:
+                    answer.events = await self._read(start, head)
+        return [event for event in answer.events if _matches(event, filter) and event.position > after]
 
     async def _read(self, start: Position, end: Position) -> list[Event]:
         events = []

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
 
+from trio_extreme.checkpoints.base import Checkpoints
 from trio_extreme.checkpoints.driver_store import is_in_postgres, login_of
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.checkpoints.sql.store import SqlCheckpoints, own_session
@@ -25,10 +26,10 @@ TAKING_NAME = "its store to connect and to reserve the name"
 
 
 class Change(NamedTuple):
-    """The text that a listener knew when a poll began, and the other text that the poll has found."""
+    """The text that a listener knew when a poll began, and the text that the poll has found."""
 
-    known: str
-    found: str
+    known: str | None
+    found: str | None
 
 
 @dataclass(eq=False)
@@ -54,7 +55,9 @@ class _OfCheckpoint(Member):
 class StorePolls:
     """The polls of one listener. Create it in the task that holds the name, or stands by for it."""
 
-    def __init__(self, store: object, name: str, waits: Waits) -> None:
+    def __init__(self, store: Checkpoints, name: str, waits: Waits) -> None:
+        self._store = store
+        self._name = name
         self._waits = waits
         self._session = _find_session(store, name)
         # After a switchover, one login can lead to two servers.
@@ -82,6 +85,15 @@ class StorePolls:
                 member.is_held = True
                 with_news.append(member)
         return with_news
+
+    async def load(self, known: str | None) -> Change:
+        """Ask for this listener's checkpoint at once."""
+        with self._waits.of(LOADING):
+            if self._session is not None and known is not None:
+                texts = await self._session.load_unless_busy([self._name])
+                if texts:
+                    return Change(known, texts[self._name])
+            return Change(known, await self._store.load(self._name))
 
     async def until_checkpoint_may_differ(
         self, interval: float, get_known: Callable[[], str | None], is_wanted: Callable[[], bool] = lambda: True
