@@ -1,7 +1,6 @@
 """What a listener costs while it waits, or is waited for."""
 
 import sys
-from collections import Counter
 
 import pytest
 import trio
@@ -219,28 +218,18 @@ async def test_an_idle_standby_sends_no_requests_and_notices_an_event_at_once(co
 
 
 @pytest.mark.postgres
-async def test_idle_listeners_send_few_statements(dsn, monkeypatch):
+async def test_an_idle_listener_with_partitions_sends_few_statements(dsn, monkeypatch):
     def start(connection, function):
-        calls[connection] += 1
+        calls.append(function)
         return original(connection, function)
 
-    calls, original, model = Counter(), Connection.start, PostgresModel(dsn)
-    stores, kinds = [model.store() for _ in range(3)], [{}, {}, {"partitions": 16, "name": "partitioned"}]
+    calls, original, model = [], Connection.start, PostgresModel(dsn)
     async with (
         open_node(port=None, version="4.1.1") as node,
         open_connection(node.settings, connect=node.connect) as conn,
+        running(listen(conn, model.insert, checkpoints=model.store(), partitions=16)),
     ):
-        active, standby, partitioned = (
-            listen(conn, model.insert, checkpoints=store, standby=True, **kind)
-            for store, kind in zip(stores, kinds, strict=True)
-        )
-        async with running(active), running(standby), running(partitioned):
-            await trio.sleep(3)
-            monkeypatch.setattr(Connection, "start", start)
-            await trio.sleep(10)
-            of_active, of_standby, of_partitioned = (
-                sum(count for connection, count in calls.items() if connection.database is store._database)
-                for store in stores
-            )
-    assert 0 < of_standby <= of_active
-    assert 0 < of_partitioned <= 1.5 * of_active
+        await trio.sleep(3)
+        monkeypatch.setattr(Connection, "start", start)
+        await trio.sleep(5)
+        assert 0 < len(calls) <= 10

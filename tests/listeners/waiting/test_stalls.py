@@ -375,8 +375,7 @@ async def test_a_pause_is_logged_only_if_events_are_left(conn, logged, seen):
     assert logged() == ["listener 'people' has waited 60 s for resume(): it is paused, and events are left"]
 
 
-async def test_a_waiting_replica_names_one_that_has_the_name_and_does_not_work(conn, logged, seen, monkeypatch):
-    monkeypatch.setattr("trio_extreme.listeners.runners.main_loop._STANDBY_DELAY", 5)
+async def test_a_waiting_replica_names_one_that_has_the_name_and_does_not_work(conn, logged, seen):
     store = MemoryCheckpoints()
     await conn.append("people", new_events(1))
     await store.store("people", "0@people")

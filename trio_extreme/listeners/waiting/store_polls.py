@@ -9,7 +9,7 @@ Rule 3: a poll never takes a lock, and never gives an active listener its checkp
 Rule 4: a listener whose connection is lost has news, so that its own next statement raises the reason.
 """
 
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Collection, Hashable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
@@ -22,7 +22,6 @@ from trio_extreme.listeners.waiting.stalls import Waits
 from trio_extreme.net.polls import SHORT_TICK, Member, next_tick, poll_together
 
 LOADING = "its store to load the checkpoint"
-TAKING_NAME = "its store to connect and to reserve the name"
 
 
 class Change(NamedTuple):
@@ -33,11 +32,11 @@ class Change(NamedTuple):
 
 
 @dataclass(eq=False)
-class _OfLock(Member):
+class _OfLocks(Member):
     session: PostgresSession
-    key: int
-    has_other_work: Callable[[], bool]
-    is_held: bool = False
+    get_keys: Callable[[], Collection[int]]
+    #: Gets the reports on the locks that are held.
+    is_news: Callable[[Mapping[int, str | None]], bool]
 
 
 @dataclass(eq=False)
@@ -60,31 +59,23 @@ class StorePolls:
         self._name = name
         self._waits = waits
         self._session = _find_session(store, name)
-        # After a switchover, one login can lead to two servers.
-        self._database: Hashable = self._session and (login_of(store), self._session.server or id(store))
 
     async def until_lock_may_be_free(self, has_other_work: Callable[[], bool]) -> bool:
         """Return True when an attempt to take the lock is due, or False if only `has_other_work` is true."""
         if (session := self._session) is None:
             await next_tick(SHORT_TICK)
             return True
-        own = _OfLock(session, session.key_of(session.name), has_other_work)
-        await poll_together(("locks", self._database), SHORT_TICK, own, partial(self._ask_for_locks, session))
-        return not own.is_held
+        key = session.key_of(session.name)
+        is_only_other_work = False
 
-    async def _ask_for_locks(self, session: PostgresSession, members: list[_OfLock]) -> list[_OfLock]:
-        with self._waits.of(TAKING_NAME):
-            reports = await session.locks.report_on_holders({member.key for member in members})
-        with_news = []
-        for member in members:
-            is_held = member.key in reports and not member.session.locks.is_frozen(member.key, reports[member.key])
-            if not is_held or member.session.is_lost:
-                member.is_held = False
-                with_news.append(member)
-            elif member.has_other_work() and not member.has_news:
-                member.is_held = True
-                with_news.append(member)
-        return with_news
+        def is_news(reports: Mapping[int, str | None]) -> bool:
+            nonlocal is_only_other_work
+            may_be_free = key not in reports or session.locks.is_frozen(key, reports[key])
+            is_only_other_work = not may_be_free and has_other_work()
+            return may_be_free or is_only_other_work
+
+        await _poll_locks(_OfLocks(session, lambda: [key], is_news), self._store, self._waits)
+        return not is_only_other_work
 
     async def load(self, known: str | None) -> Change:
         """Ask for this listener's checkpoint at once."""
@@ -108,7 +99,7 @@ class StorePolls:
                 await next_tick(interval)
             return None
         own = _OfCheckpoint(session, get_known, is_wanted)
-        topic = "checkpoints", self._database, session.table_id
+        topic = "checkpoints", _database_of(self._store, session), session.table_id
         await poll_together(topic, interval, own, partial(self._ask_for_checkpoints, own))
         return own.change
 
@@ -130,6 +121,31 @@ class StorePolls:
                 member.change = None if known is None or found is None else Change(known, found)
                 with_news.append(member)
         return with_news
+
+
+async def until_one_is_free(
+    store: Checkpoints, session: PostgresSession, waits: Waits, get_keys: Callable[[], Collection[int]]
+) -> None:
+    """Wait until one of some advisory locks may be free. Their keys can change meanwhile."""
+    await _poll_locks(
+        _OfLocks(session, get_keys, lambda held: any(key not in held for key in get_keys())), store, waits
+    )
+
+
+async def _poll_locks(own: _OfLocks, store: Checkpoints, waits: Waits) -> None:
+    async def ask(members: list[_OfLocks]) -> list[_OfLocks]:
+        if not (keys := {key for member in members for key in member.get_keys()}):
+            return []
+        with waits.of("its store to look at the locks of other replicas"):
+            reports = await own.session.locks.report_on_holders(keys)
+        return [member for member in members if member.session.is_lost or member.is_news(reports)]
+
+    await poll_together(("locks", _database_of(store, own.session)), SHORT_TICK, own, ask)
+
+
+def _database_of(store: Checkpoints, session: PostgresSession) -> Hashable:
+    # After a switchover, one login can lead to two servers.
+    return login_of(store), session.server or id(store)
 
 
 def _find_session(store: object, name: str) -> PostgresSession | None:
