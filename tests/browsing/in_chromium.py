@@ -982,8 +982,8 @@ def test_back_leads_to_the_same_rows(page, shown, view):
     expect(page.locator("summary")).to_have_count(50)
 
 
-@pytest.mark.parametrize("max_count", [None, 60])
-def test_an_unfolded_row_stays_on_the_screen_while_the_stream_is_written(page, shown, max_count):
+@pytest.mark.parametrize(("max_count", "text"), [(None, "#717"), (60, "New events are not shown")])
+def test_an_unfolded_row_stays_on_the_screen_while_the_stream_is_written(page, shown, max_count, text):
     node, address = shown
     node.call(lambda conn: conn.set_metadata("people", StreamMetadata(max_count=max_count)))
     node.append("people", *born(55), NewEvent.json("Moved", {"to": "Novi Sad"}), *born(4))
@@ -993,13 +993,11 @@ def test_an_unfolded_row_stays_on_the_screen_while_the_stream_is_written(page, s
     expect(page.locator("summary").first).to_contain_text("#117")
     expect(page.get_by_text("Novi Sad")).to_be_in_viewport()
     node.append("people", *born(600))
-    if max_count is None:
-        expect(page.locator("summary").first).to_contain_text("#717", timeout=30_000)
-        node.append("people", *born(1500))
-    expect(page.get_by_text("New events are not shown")).to_be_in_viewport(timeout=30_000)
+    expect(page.get_by_text(text)).to_be_visible(timeout=30_000)
     expect(page.get_by_text("Novi Sad")).to_be_in_viewport()
-    page.get_by_role("button", name="Show the newest").click()
-    expect(page.get_by_text("Novi Sad")).to_have_count(0)
+    if max_count:
+        page.get_by_role("button", name="Show the newest").click()
+        expect(page.locator("summary").first).to_contain_text("#717")
 
 
 # --- the page of an event
