@@ -2,7 +2,7 @@
 
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Hashable
-from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager
+from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 from types import ModuleType
 from typing import Any, TypeGuard
 
@@ -16,8 +16,9 @@ from trio_extreme.checkpoints.sql.errors import leaves_of
 from trio_extreme.checkpoints.sql.postgres.pool import Pool, logging_in, make_room, using_pool
 from trio_extreme.checkpoints.sql.postgres.session import PostgresSession
 from trio_extreme.checkpoints.sql.postgres.setup_retries import ChooseLimit, until_set_up
+from trio_extreme.checkpoints.sql.postgres.shared_setup import Start, announcing
 from trio_extreme.checkpoints.sql.session import Session, TransactionHandle
-from trio_extreme.checkpoints.sql.store import SqlCheckpoints
+from trio_extreme.checkpoints.sql.store import OBSERVER, SqlCheckpoints
 from trio_extreme.checkpoints.version import ReadModelVersion
 from trio_extreme.errors import CheckpointError, InvalidArgument, refuse
 from trio_extreme.model.extras import is_installed
@@ -32,7 +33,7 @@ _RELEASE_TIME = 2.0
 """Seconds in which the server releases the lock of a process that has just ended."""
 _RETRY_DELAY = 0.1
 
-_NOT_PICKLED = ("_database", "_dialect", "_shares_connection", "_holders", "_standbys", "_memories")
+_NOT_PICKLED = ("_database", "_dialect", "_shares_connection", "_holders", "_standbys", "_memories", "_starts")
 
 
 def _is_schema_name(schema: object) -> bool:
@@ -73,6 +74,7 @@ class DriverStore[Db: TransactionHandle](SqlCheckpoints[Db]):
         self._dialect = self._database.dialect
         self._shares_connection = self._database.shares_connection
         self._memories: dict[str, CheckpointFacts] = {}
+        self._starts: list[Start] = []
 
     def _use_version(self, version: ReadModelVersion | None, tables: object = None) -> None:
         """Check and take the arguments `version` and, for a framework's store, `setup`."""
@@ -121,14 +123,24 @@ class DriverStore[Db: TransactionHandle](SqlCheckpoints[Db]):
     @asynccontextmanager
     async def _open(self, name: str) -> AsyncIterator[Any]:
         """Connect, create the tables, load the checkpoint, and keep the connection alive during the block."""
+
+        async def attempt(limit: ChooseLimit) -> DriverSession:
+            memory = self._memories.get(name)
+            is_start = name != OBSERVER and (memory is None or not memory.is_set_up)
+            with announcing(self._starts, name) if is_start else nullcontext() as start:
+                return await stack.enter_async_context(self._open_once(name, limit, start=start))
+
         async with AsyncExitStack() as stack:
-            yield await until_set_up(
-                lambda limit: stack.enter_async_context(self._open_once(name, limit)), self, self._timeout / 2
-            )
+            yield await until_set_up(attempt, self, self._timeout / 2)
 
     @asynccontextmanager
     async def _open_once(
-        self, name: str, choose_lock_limit: ChooseLimit, session_class: type[DriverSession] | None = None
+        self,
+        name: str,
+        choose_lock_limit: ChooseLimit,
+        session_class: type[DriverSession] | None = None,
+        *,
+        start: Start | None = None,
     ) -> AsyncIterator[DriverSession]:
         session_class = session_class or self._session_class()
         memory = self._memories.setdefault(name, CheckpointFacts())
@@ -141,6 +153,7 @@ class DriverStore[Db: TransactionHandle](SqlCheckpoints[Db]):
             session = session_class(name, self, connection, memory, is_concurrent=False)
             if isinstance(session, PostgresSession):
                 session.choose_lock_limit = choose_lock_limit
+                session.start = start
             async with AsyncExitStack() as stack:
                 with logging_in(connection):
                     await stack.enter_async_context(session.prepared(self._schema))

@@ -56,18 +56,18 @@ class SetupRuns:
     def is_due(
         self,
         checksum: str,
-        starting: str | None,
+        starting: Collection[str],
         objects: Collection[str],
         is_built_anew: Callable[[list[str]], bool],
     ) -> bool:
-        """Return whether a text has to run. `starting` is the listener's name, or None if it only reconnects.
+        """Return whether a text has to run. `starting` has the listeners that start, and not those that reconnect.
 
         `objects` are those that the text names and that exist. `is_built_anew` applies rule 4 to some of them.
         """
         run = self._find(checksum)
         if run is None or any(name not in objects for name in run.objects):
             return True
-        if any(starting in later.listeners for later in self._runs[self._runs.index(run) + 1 :]):
+        if any(name in starting for later in self._runs[self._runs.index(run) + 1 :] for name in later.listeners):
             return True
         filled = [name for name, had_rows in run.objects.items() if had_rows]
         return bool(filled) and is_built_anew(filled)

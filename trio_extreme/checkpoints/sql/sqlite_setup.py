@@ -98,7 +98,7 @@ class SqliteSetup:
             rows = db.execute(SQLITE.load.format(table=TABLE_NAME).replace("%s", "?"), [self._listener]).fetchall()
             return not any(text for (text,) in rows) and not all(_has_rows(db, name) for name in filled)
 
-        starting = self._listener if self._is_start else None
+        starting = [self._listener] if self._is_start else []
         return runs.is_due(self._checksum, starting, self._list_objects(db), is_built_anew)
 
     def _list_objects(self, db: sqlite3.Connection) -> dict[str, bool]:

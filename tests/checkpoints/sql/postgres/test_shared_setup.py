@@ -1,0 +1,173 @@
+"""The listeners of a store that start together share one self-test and one transaction of `setup`."""
+
+from itertools import cycle
+
+import pytest
+import trio
+
+from tests.support.listening import Seen, listen
+from tests.support.postgres import query
+from tests.support.postgres_relay import Relay, _chunks, relaying
+from trio_extreme import InvalidArgument, PostgresCheckpoints, ReadModelVersion, run_listeners
+
+pytestmark = pytest.mark.postgres
+
+SETUP = "CREATE TABLE IF NOT EXISTS runs (n int); INSERT INTO runs VALUES (1)"
+NAMES = ["a", "b", "c", "d", "e"]
+
+
+class Requests(Relay):
+    """Keeps the round trips of each connection."""
+
+    def __init__(self):
+        super().__init__()
+        self.connections = []
+
+    def carry(self, client, server):
+        self.connections.append(trips := [])
+        is_answered = True
+        for source, data in _chunks(client, server):
+            if source is client:
+                trips.append(data if is_answered else trips.pop() + data)
+            is_answered = source is server
+            (client if is_answered else server).sendall(data)
+
+    def count(self, text):
+        return sum(text in trip for trips in self.connections for trip in trips)
+
+
+async def together(function, names=NAMES):
+    """Call a function for all names at once, and return the results by name."""
+
+    async def call(name):
+        results[name] = await function(name)
+
+    results = {}
+    with trio.fail_after(60):
+        async with trio.open_nursery() as nursery:
+            for name in names:
+                nursery.start_soon(call, name)
+    return results
+
+
+async def start(dsn, setup=SETUP, names=NAMES):
+    """Connect as a new process does, and return the number of rows that `setup` has inserted."""
+    await together(PostgresCheckpoints(dsn, setup=setup).load, names)
+    return query(dsn, "SELECT count(*) FROM runs")[0][0]
+
+
+@pytest.mark.parametrize("count", [1, 20])
+@pytest.mark.parametrize("model", [None, ReadModelVersion("sales", "1")], ids=["plain", "version"])
+async def test_the_round_trips_of_a_start(conn, dsn, count, model):
+    # The first start, and a restart. Each count ends at the listener's lock.
+    for longest in (92, 53) if model is None else (110, 67):
+        with relaying(dsn, Requests()) as relay:
+            store = PostgresCheckpoints(relay.dsn, setup=SETUP, version=model, timeout=600)
+            listeners = [listen(conn, Seen(), checkpoints=store, name=str(name)) for name in range(count)]
+            async with run_listeners(*listeners):
+                trips = [
+                    next(index for index, trip in enumerate(requests) if b"pg_try_advisory_lock(" in trip)
+                    for requests in relay.connections[:count]
+                ]
+        assert relay.count(b"SAVEPOINT test") == 1
+        assert relay.count(b"pg_advisory_xact_lock") == 1
+        first, *rest = sorted(trips, reverse=True)
+        assert first <= longest
+        assert max(rest, default=0) <= (11 if model is None else 15)
+
+
+@pytest.mark.parametrize(
+    ("options", "schema"),
+    [({}, "public"), ({"schema": "shop"}, "shop"), ({"version": ReadModelVersion("sales", "1")}, "sales_v1")],
+    ids=["plain", "schema", "version"],
+)
+async def test_each_connection_gets_its_settings(dsn, options, schema):
+    async def look(name):
+        async with store.begin(name) as db:
+            return await db.fetchall(
+                "SELECT current_schema(), current_setting('transaction_isolation'), (SELECT count(*) FROM own), "
+                "(SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid() AND objsubid = 1)"
+            )
+
+    configure = "SET default_transaction_isolation = serializable; CREATE TEMP VIEW own AS TABLE runs"
+    store = PostgresCheckpoints(dsn, setup=SETUP, configure=configure, **options)
+    # `begin` lowers the level if it knows that the session has a stricter one. A version has a lock.
+    assert await together(look) == {key: [(schema, "read committed", 1, int("version" in options))] for key in NAMES}
+
+
+async def test_each_listener_finds_its_checkpoint_on_the_path_of_configure(dsn):
+    await start(dsn)
+    await PostgresCheckpoints(dsn, schema="north").load("a")
+    query(dsn, "INSERT INTO trio_extreme_checkpoints VALUES ('a', 'public'), ('b', 'public')")
+    query(dsn, "INSERT INTO north.trio_extreme_checkpoints VALUES ('c', 'north'), ('d', 'north')")
+    store = PostgresCheckpoints(dsn, configure="SET search_path = north")
+    assert await together(store.load) == {"a": "public", "b": "public", "c": "north", "d": "north", "e": None}
+
+
+async def test_a_rollback_of_any_listener_runs_setup_again(dsn):
+    assert await start(dsn, names=["other"]) == 1
+    assert await start(dsn, f"{SETUP};", ["e"]) == 2
+    assert [await start(dsn), await start(dsn)] == [3, 3]
+
+
+@pytest.mark.parametrize("has_run", [False, True])
+async def test_the_start_of_each_listener_is_recorded(dsn, has_run):
+    await start(dsn, names=["other"])
+    if has_run:
+        await start(dsn, f"{SETUP};", ["other"])
+    assert await start(dsn, f"{SETUP};") == 2
+    assert await start(dsn, names=["e"]) == 3
+
+
+async def test_any_listener_without_a_checkpoint_gets_the_seed_rows(dsn):
+    await start(dsn)
+    query(dsn, "INSERT INTO trio_extreme_checkpoints SELECT unnest(%s::text[]), '0'", [NAMES])
+    query(dsn, "TRUNCATE runs")
+    assert await start(dsn) == 0
+    query(dsn, "DELETE FROM trio_extreme_checkpoints WHERE name = 'e'")
+    assert await start(dsn) == 1
+
+
+async def test_the_next_listener_tries_after_a_failure(dsn):
+    async def load(name):
+        try:
+            return await store.load(name)
+        except InvalidArgument:
+            return "failed"
+
+    query(dsn, "CREATE SEQUENCE attempts")
+    store = PostgresCheckpoints(
+        dsn, setup=f"{SETUP}; DO $$ BEGIN IF nextval('attempts') < 3 THEN RAISE 'no'; END IF; END $$"
+    )
+    assert list((await together(load)).values()) == ["failed", "failed", None, None, None]
+    assert query(dsn, "TABLE runs") == [(1,)]
+
+
+async def test_a_connection_to_another_database_runs_its_own_setup(dsn):
+    query(dsn, "CREATE DATABASE second")
+    try:
+        addresses = [dsn, dsn.removesuffix("postgres") + "second"]
+        await together(PostgresCheckpoints(cycle(addresses).__next__, setup=SETUP).load)
+        assert [query(address, "TABLE runs") for address in addresses] == [[(1,)]] * 2
+    finally:
+        query(dsn, "DROP DATABASE second WITH (FORCE)")
+
+
+async def test_a_connection_with_another_search_path_runs_its_own_setup(dsn):
+    query(dsn, "CREATE SCHEMA north")
+    await together(PostgresCheckpoints(cycle([dsn, f"{dsn}?options=-csearch_path%3Dnorth"]).__next__, setup=SETUP).load)
+    assert query(dsn, "TABLE public.runs UNION ALL TABLE north.runs") == [(1,), (1,)]
+
+
+async def test_each_listener_of_a_version_without_tables_is_checked(dsn):
+    async def load(name):
+        try:
+            return await store.load(name)
+        except InvalidArgument as error:
+            return "same tables again" in str(error)
+
+    await start(dsn)
+    query(dsn, "INSERT INTO trio_extreme_checkpoints VALUES ('e', '0')")
+    setup = "CREATE TABLE IF NOT EXISTS public.runs (n int)"
+    store = PostgresCheckpoints(dsn, setup=setup, version=ReadModelVersion("sales", "1"))
+    assert await together(load) == dict.fromkeys(NAMES) | {"e": True}
