@@ -42,13 +42,13 @@ async def _read_typed(side: Side) -> None:
     assert len(found) == side.count
 
 
-async def _append_typed(side: Side, *, count: int, calls: int) -> None:
+async def _append_typed(side: Side) -> None:
     make = NewEvent.of if side.is_ours else _official_event
     async with side.connect():
         await side.append(side.name, [make(Sold(0, ""))])
-        with side.timed(calls * count):
-            for _ in range(calls):
-                await side.append(side.name, [make(Sold(number, "x" * 180)) for number in range(count)])
+        with side.timed(30):
+            for number in range(side.count):
+                await side.append(side.name, [make(Sold(number, "x" * 180))])
 
 
 async def _decide_by_hand(side: Side, every: int | None, stream: str) -> None:
@@ -110,8 +110,7 @@ async def _append_to_several(side: Side, *, streams: int, calls: int, is_atomic:
 
 ROWS = [
     Row("read 300 typed events", _read_typed),
-    Row("append a typed event", partial(_append_typed, count=1, calls=30)),
-    Row("append 500 typed events", partial(_append_typed, count=500, calls=2)),
+    Row("append a typed event", _append_typed),
     Row("a command on a new stream", partial(_send_commands, length=0, calls=30)),
     Row("a command on 10 events", partial(_send_commands, length=10, calls=10)),
     Row("a command on 1,000 events", partial(_send_commands, length=1000, calls=2)),

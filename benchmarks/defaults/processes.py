@@ -84,5 +84,4 @@ ROWS: dict[str, Callable[..., Cost]] = {
     "the command `append`, 1 event": partial(_write, 1),
     "the command `append`, 5,000 events": partial(_write, 5000),
     "the command `import`, 5,000 events of one stream": partial(_write, 5000, streams=1),
-    "the command `import`, 600 events of 200 streams in turn": partial(_write, 600, streams=200),
 }

@@ -11,7 +11,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 
 @pytest.mark.parametrize(
-    ("module", "counts"), [("defaults", [5, 13, 12, 8]), ("releases", [12]), ("short_streams", [6])]
+    ("module", "counts"),
+    [("defaults", [5, 13, 11, 7]), ("whole_service", [17]), ("releases", [12]), ("short_streams", [6])],
 )
 def test_each_work_fills_a_row(module, counts):
     command = [sys.executable, "-m", f"benchmarks.{module}", "--rounds=1"]
