@@ -247,3 +247,23 @@ async def test_a_pause_interrupts_the_backoff_of_a_concurrent_handler(conn, stor
         # Later events are delivered again even if they were finished, each key in order.
         assert sorted(seen.checkpoints[4:]) == [2, 3, 4, 5]
         assert seen.checkpoints.index(2) < seen.checkpoints.index(4)
+
+
+async def test_a_new_event_of_an_idle_listener_needs_one_step_of_its_task(conn, autojump_clock):
+    class Steps(trio.abc.Instrument):
+        def before_task_step(self, task):
+            steps.append(task)
+
+    async def handle(event):  # noqa: ASYNC124 - a handler that does not wait
+        tasks.append(trio.lowlevel.current_task())
+
+    steps, tasks = [], []
+    async with running(listen(conn, handle, checkpoint_events=100)):
+        await trio.sleep(1)
+        await conn.append(unique("people"), NewEvent("Born"))
+        await trio.sleep(1)
+        trio.lowlevel.add_instrument(instrument := Steps())
+        await conn.append(unique("people"), NewEvent("Born"))
+        await trio.sleep(1)
+        trio.lowlevel.remove_instrument(instrument)
+    assert steps.count(tasks[1]) == 1

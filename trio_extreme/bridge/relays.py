@@ -164,6 +164,16 @@ class RelayedHandlers(Handlers):
 class _CombinedRelays(CombinedHandlers):
     """The result of `Handlers.all`, with a relay around each function."""
 
+    async def _call_each(self, calls: list[tuple[Callable[..., Any], Event]], event: Event, /, *more: Any) -> object:
+        """Call the functions of an event with one switch to the caller's thread."""
+        call_each = partial(super()._call_each, calls, event, *more)
+        relays = [callee for callee, _ in calls if isinstance(callee, Relay)]
+        # A wrapper of the library, as for tracing, expects Trio's thread. A framework's store has its own visits.
+        can_share = len(relays) == len(calls) > 1 and not (more and isinstance(more[-1], FrameworkTransaction))
+        if can_share and current_visit.get() is None:
+            return await current_call.get().visit_handlers(call_each, is_concurrent=relays[0].is_concurrent)
+        return await call_each()
+
     def _call_isolated(self, function: Callable[..., Awaitable[object]], *args: object) -> Awaitable[object]:
         # A relay copies the context variables itself, and checks what the function returns.
         return function(*args)

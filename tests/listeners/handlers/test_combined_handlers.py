@@ -39,6 +39,7 @@ from trio_extreme import (
     blocking,
     run_listeners,
 )
+from trio_extreme.bridge.calls import Callback
 from trio_extreme.telemetry import instrument
 from trio_extreme.testing import serve_event_store
 
@@ -189,8 +190,9 @@ async def test_every_model_decodes_its_own_body_before_any_function_runs(face, o
 
 
 @each_api
+@pytest.mark.parametrize("batch", [None, 2])
 @using.in_face
-async def test_each_function_has_its_own_context_and_runs_where_the_caller_is(face, open_shop):
+async def test_each_function_has_its_own_context_and_runs_where_the_caller_is(face, open_shop, batch):
     async def note(event, db):
         found.append((tenant.get(), using.BLOCKING.place()))
         tenant.set("changed")
@@ -205,9 +207,22 @@ async def test_each_function_has_its_own_context_and_runs_where_the_caller_is(fa
         async def stop(event, db):
             return STOP
 
-        await face.do(shop.listener(shop.model(note), shop.model(note), shop.model(stop, "Last"), batch=2).run())
+        await face.do(shop.listener(shop.model(note), shop.model(note), shop.model(stop, "Last"), batch=batch).run())
         tenant.set(None)
     assert found == [("caller", using.BLOCKING.place())] * 4
+
+
+@pytest.mark.parametrize("face", [using.AIO, using.BLOCKING], ids=["aio", "blocking"])
+@pytest.mark.parametrize("open_shop", [False], ids=["plain"], indirect=True)
+@pytest.mark.parametrize("count", [1, 20])
+@using.in_face
+async def test_an_event_needs_one_thread_switch_for_all_models(face, open_shop, path, monkeypatch, count):
+    switches, wait = [], Callback.wait
+    monkeypatch.setattr(Callback, "wait", lambda callback: switches.append(None) or wait(callback))
+    async with open_shop() as shop:
+        await shop.handle(sales(1), *[shop.inserting(f"{model}:") for model in range(count)])
+    assert rows_in(path) == " ".join(f"{model}:0" for model in range(count))
+    assert len(switches) == 1
 
 
 @each_api
