@@ -44,12 +44,6 @@ JANE = UserDetails("jane", "Jane Doe", ("staff",), disabled=False)
 EVERYBODY = ["admin", "jane", "ops"]
 
 
-@pytest.fixture
-async def admin(node):
-    async with open_admin(node.settings, connect=node.connect) as opened:
-        yield opened
-
-
 async def can_log_in(node, login, password):
     settings = node.settings.replace(username=login, password=password)
     try:

@@ -9,16 +9,11 @@ from tests.support.administering import http2_only
 from trio_extreme import ConnectFailed, InvalidArgument, NewEvent, NotMaster, Settings, open_admin, open_connection
 from trio_extreme.embedded import open_cluster, open_node
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
+pytestmark = [pytest.mark.usefixtures("autojump_clock"), pytest.mark.versions("26.1")]
 
 URL = "esdb://admin:changeit@db:24401?tls=false"
 NAMED = Settings(host="db", port=24401, grpc=True, tls=False, username="admin", password="changeit")
 QUERY = "fromAll().when({})"
-
-
-@pytest.fixture
-def version():
-    return "26.1"
 
 
 @pytest.fixture

@@ -11,16 +11,7 @@ from trio_extreme import InvalidArgument, NewEvent, ProjectionFaulted, Unsupport
 from trio_extreme.embedded import open_node, run_inline
 from trio_extreme.net.http import Request, exchange
 
-
-@pytest.fixture
-def version():
-    return "26.1"
-
-
-@pytest.fixture
-async def node(version, autojump_clock):
-    async with open_node(port=None, version=version, projections=True) as node:
-        yield node
+pytestmark = [pytest.mark.versions("26.1"), pytest.mark.node_options(projections=True)]
 
 
 @pytest.fixture(params=PROTOCOLS)

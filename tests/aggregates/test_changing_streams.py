@@ -12,6 +12,8 @@ from tests.support.turns import move_on_after_turns
 from trio_extreme import HistoryIncomplete, NewEvent, Snapshots, StreamDeleted
 from trio_extreme.client.probing import ask_last_number
 
+pytestmark = pytest.mark.versions("23.10", "26.1")
+
 SEEDS = [
     pytest.param(range(10), id="few"),
     pytest.param(range(10, 50), id="more", marks=pytest.mark.slow),
@@ -26,11 +28,6 @@ OPTIONS = {
     "remaining": {"whole_history": False},
     "cached remaining": {"whole_history": False, "cache_size": 1000},
 }
-
-
-@pytest.fixture(params=["23.10", "26.1"])
-def version(request):
-    return request.param
 
 
 def assert_state(stream, changes, end, *, is_whole):

@@ -40,10 +40,7 @@ from trio_extreme.grpc.calls import prefixed
 from trio_extreme.grpc.messages import streams_v2
 from trio_extreme.messages import Command
 
-
-@pytest.fixture
-def version():
-    return "26.1"
+pytestmark = pytest.mark.versions("26.1")
 
 
 def never(*_):

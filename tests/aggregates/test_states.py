@@ -24,10 +24,7 @@ from trio_extreme.aggregates.copies import deep_copy
 from trio_extreme.embedded import open_node
 from trio_extreme.testing import recorded
 
-
-@pytest.fixture
-def version():
-    return "4.1.1"
+pytestmark = pytest.mark.versions("4.1.1")
 
 
 @dataclass

@@ -14,10 +14,7 @@ from tests.support.helpers import new_events
 from trio_extreme import STOP, Handlers, MemoryCheckpoints, Retry, StreamNotFound, aio
 from trio_extreme.bridge.on_asyncio import AsyncioCall
 
-
-@pytest.fixture
-def version():
-    return "26.1"
+pytestmark = pytest.mark.versions("26.1")
 
 
 def cancel_tasks(*, but=None):

@@ -7,10 +7,7 @@ import pytest
 from tests.support.bridge_apis import PATIENCE, handled_by, write
 from trio_extreme import InvalidArgument, MemoryCheckpoints, Skip, blocking
 
-
-@pytest.fixture
-def version():
-    return "26.1"
+pytestmark = pytest.mark.versions("26.1")
 
 
 def decorated(function, convert=lambda result: result):

@@ -25,12 +25,7 @@ from trio_extreme.telemetry import instrument
 
 __all__ = ["spans"]
 
-pytestmark = pytest.mark.slow
-
-
-@pytest.fixture
-def version():
-    return "23.10"
+pytestmark = [pytest.mark.slow, pytest.mark.versions("23.10")]
 
 
 # --- transactions

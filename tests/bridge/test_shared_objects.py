@@ -15,14 +15,9 @@ from trio_extreme.telemetry import instrument
 
 __all__ = ["spans"]
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.versions("26.1")]
 
 several = pytest.mark.parametrize("method", ["append_many", "append_atomically"])
-
-
-@pytest.fixture
-def version():
-    return "26.1"
 
 
 def changing(face, settings, change):

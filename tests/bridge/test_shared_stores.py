@@ -10,12 +10,9 @@ from tests.support.bridge_apis import PATIENCE, handled_by, in_thread, write
 from trio_extreme import STOP, FileCheckpoints, MemoryCheckpoints, SqliteCheckpoints, blocking
 from trio_extreme.checkpoints import run_blocking
 
+pytestmark = pytest.mark.versions("26.1")
+
 COUNT = 10
-
-
-@pytest.fixture
-def version():
-    return "26.1"
 
 
 @pytest.mark.parametrize("standby", [False, True])

@@ -13,25 +13,20 @@ import trio
 from psycopg.conninfo import make_conninfo
 
 from benchmarks.postgres import ALONE, MANY, SHARED, compare
-from tests.sessions.steps import TCP
+from tests.checkpoints.real_clock import node
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
 from tests.support.postgres import PASSWORD, query, running_postgres
 from tests.support.read_models import ROOT, AlchemyModel, PostgresModel, until
 from trio_extreme import CheckpointError, InvalidArgument, ListenerState, Park, PostgresCheckpoints, Skip
 from trio_extreme.checkpoints import DatabaseUnavailable
-from trio_extreme.embedded import open_node
 from trio_extreme.testing import check_checkpoints
+
+__all__ = ["node"]
 
 needs_server = pytest.mark.postgres
 in_thread = trio.to_thread.run_sync
 OTHERS = "FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()"
-
-
-@pytest.fixture
-async def node():
-    async with open_node(port=None, version=TCP) as opened:
-        yield opened
 
 
 @pytest.fixture

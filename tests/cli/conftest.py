@@ -41,8 +41,8 @@ def start_server(monkeypatch):
 
 
 @pytest.fixture
-def server_options():
-    return {}
+def server_options(node_options):
+    return node_options
 
 
 @pytest.fixture

@@ -17,16 +17,13 @@ from trio_extreme import (
     PersistentSettings,
 )
 
+pytestmark = pytest.mark.node_options(version="23.10", projections=True)
+
 UNUSUAL = (
     "--resolve-link-tos --message-timeout 1.001 --max-retry-count 0 --named-consumer-strategy Pinned "
     "--subscriber-max-count 3 --checkpoint-after-time 0 --checkpoint-min-count 2 --checkpoint-max-count 7 "
     "--buffer-size 900 --read-batch-size 30 --live-buffer-size 77 --record-statistics"
 )
-
-
-@pytest.fixture
-def server_options():
-    return {"version": "23.10", "projections": True}
 
 
 def url_of(server, protocol, user="admin"):

@@ -6,10 +6,7 @@ import trio
 from tests.cli.shell import TIMEOUT, run_on_terminal
 from trio_extreme import ALL, NakAction, NewEvent
 
-
-@pytest.fixture
-def server_options():
-    return {"version": "26.1"}
+pytestmark = pytest.mark.node_options(version="26.1")
 
 
 @pytest.fixture

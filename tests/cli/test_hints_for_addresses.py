@@ -5,12 +5,7 @@ import pytest
 from tests.embedded.securing import make_tls_contexts
 from tests.support.command_line import last_message
 
-pytestmark = pytest.mark.slow
-
-
-@pytest.fixture
-def server_options():
-    return {"version": "20.10"}
+pytestmark = [pytest.mark.slow, pytest.mark.node_options(version="20.10")]
 
 
 @pytest.mark.parametrize("query", ["?tls=false", "?tlsVerifyCert=false"])

@@ -6,10 +6,7 @@ import trio
 from tests.cli.shell import run_on_terminal
 from trio_extreme import NewEvent, open_connection
 
-
-@pytest.fixture
-def server_options():
-    return {"version": "23.10"}
+pytestmark = pytest.mark.node_options(version="23.10")
 
 
 @pytest.mark.parametrize("command", ["read", "export", "watch --exit-at-end"])

@@ -7,16 +7,13 @@ import pytest
 from tests.cli.shell import run
 from trio_extreme import NewEvent
 
+pytestmark = pytest.mark.node_options(version="23.10", projections=True)
+
 QUERY = """// Zählt
 fromStream('orders')
   .when({$init: () => ({n: 0}), $any: (s, e) => { s.n++; linkTo('seen', e); }})
   .transformBy(s => ({total: s.n}))
 """
-
-
-@pytest.fixture
-def server_options():
-    return {"version": "23.10", "projections": True}
 
 
 def test_a_projection_is_created_updated_and_deleted(admin, server, tmp_path):

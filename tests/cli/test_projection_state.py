@@ -8,15 +8,12 @@ from trio_extreme import Admin, NewEvent
 from trio_extreme.admin.details import ProjectionDetails
 from trio_extreme.errors import AccessDenied
 
+pytestmark = pytest.mark.node_options(version="23.10", projections=True)
+
 QUERY = """fromStream('orders').when({
     $init: () => ({n: 0}),
     $any: (s, e) => { if (e.eventType === 'Bad') throw new Error('no\\x1b[2J\\nprice'); s.n++; },
 })"""
-
-
-@pytest.fixture
-def server_options():
-    return {"version": "23.10", "projections": True}
 
 
 @pytest.mark.slow

@@ -7,12 +7,7 @@ from tests.support.other_clients import create_as_other_clients
 from tests.support.projecting import query
 from trio_extreme import START, NewEvent, PersistentSettings
 
-pytestmark = pytest.mark.slow
-
-
-@pytest.fixture
-def server_options():
-    return {"version": "23.10", "projections": True}
+pytestmark = [pytest.mark.slow, pytest.mark.node_options(version="23.10", projections=True)]
 
 
 def warned(text):

@@ -18,21 +18,12 @@ from trio_extreme import (
     WrongExpectedVersion,
     open_connection,
 )
-from trio_extreme.embedded import User, open_cluster, open_node
+from trio_extreme.embedded import User, open_cluster
 from trio_extreme.messages import Command
 
+pytestmark = [pytest.mark.versions("23.10", "26.1"), pytest.mark.node_options(users={"jane": User("x")})]
+
 JANE = Credentials("jane", "x")
-
-
-@pytest.fixture(params=["23.10", "26.1"])
-def version(request):
-    return request.param
-
-
-@pytest.fixture
-async def node(version, autojump_clock):
-    async with open_node(port=None, version=version, users={"jane": User("x")}) as opened:
-        yield opened
 
 
 @pytest.fixture

@@ -18,13 +18,10 @@ from trio_extreme import (
     open_connection,
 )
 
+pytestmark = pytest.mark.versions("4.1.1", "26.1")
+
 ROUND_TRIP = 0.02
 HR = Acl(read="hr")
-
-
-@pytest.fixture(params=["4.1.1", "26.1"])
-def version(request):
-    return request.param
 
 
 async def together(*calls):

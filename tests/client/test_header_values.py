@@ -10,13 +10,10 @@ from trio_extreme import Credentials, InvalidArgument, NewEvent, NotAuthenticate
 from trio_extreme.embedded import open_node
 from trio_extreme.embedded.network.memory import memory_connection
 
+pytestmark = pytest.mark.versions("20.10", "26.1", ids=["tcp", "grpc"])
+
 EVENT = NewEvent("happened")
 SECRET = "hidden-word"
-
-
-@pytest.fixture(params=["20.10", "26.1"], ids=["tcp", "grpc"])
-def version(request):
-    return request.param
 
 
 @pytest.fixture

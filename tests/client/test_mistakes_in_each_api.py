@@ -16,14 +16,9 @@ from trio_extreme import EventTypes, Filter, InvalidArgument, NewAppend, NewEven
 
 __all__ = ["server", "settings"]
 
-pytestmark = each_api
+pytestmark = [each_api, pytest.mark.versions("4.1.1", "26.1")]
 
 EMAIL = "ana@example.com"
-
-
-@pytest.fixture(params=["4.1.1", "26.1"])
-def version(request):
-    return request.param
 
 
 def histories(face, conn, types):

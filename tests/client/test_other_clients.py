@@ -11,13 +11,10 @@ from tests.support.copying import consume, events
 from tests.support.other_clients import ODD_MEMBERS, store_metadata, stored_metadata, unchecked
 from trio_extreme import ALL, END, START, Acl, Credentials, Filter, InvalidArgument, NewEvent, PersistentSettings
 
+pytestmark = pytest.mark.versions("4.1.1", "26.1")
+
 only_grpc = pytest.mark.parametrize("version", ["26.1"])
 OPS = Credentials("ops", "changeit")
-
-
-@pytest.fixture(params=["4.1.1", "26.1"])
-def version(request):
-    return request.param
 
 
 async def test_a_change_of_metadata_keeps_all_other_members(conn):

@@ -6,10 +6,7 @@ from tests.support.helpers import new_events
 from trio_extreme import ANY, END, NO_STREAM, START, NewEvent, PersistentSettings, messages, open_connection
 from trio_extreme.wire.commands import Command
 
-
-@pytest.fixture(params=["4.1.1", "26.1"])
-def version(request):
-    return request.param
+pytestmark = pytest.mark.versions("4.1.1", "26.1")
 
 
 async def listed(reader):

@@ -26,14 +26,11 @@ from trio_extreme.embedded import User, open_cluster, open_node
 
 __all__ = ["server", "settings"]
 
+pytestmark = pytest.mark.versions("4.1.1", "26.1")
+
 OPS = Credentials("ops", "changeit")
 BOTH = Acl(read="hr", delete="staff")
 CLOSED = Acl(read="services", write="services", read_metadata="services", write_metadata=(), delete=())
-
-
-@pytest.fixture(params=["4.1.1", "26.1"])
-def version(request):
-    return request.param
 
 
 @each_api

@@ -5,10 +5,7 @@ from pydantic import BaseModel, field_validator
 
 from trio_extreme import Aggregates, EventTypes, InvalidArgument, NewEvent
 
-
-@pytest.fixture(params=["4.1.1", "26.1"])
-def version(request):
-    return request.param
+pytestmark = pytest.mark.versions("4.1.1", "26.1")
 
 
 class Paid(BaseModel):

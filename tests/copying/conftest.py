@@ -83,8 +83,8 @@ async def third(servers):
 
 
 @pytest.fixture
-def projections():
-    return False
+def projections(node_options):
+    return node_options.get("projections", False)
 
 
 @pytest.fixture(params=["26.1", pytest.param("4.1.1", marks=pytest.mark.long)])

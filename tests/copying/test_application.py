@@ -28,17 +28,9 @@ pytestmark = [
     pytest.mark.parametrize(
         ("kills", "seed"), [(5, 0), *(pytest.param(100, seed, marks=pytest.mark.long) for seed in (1, 2))]
     ),
+    pytest.mark.versions("26.1"),
+    pytest.mark.node_options(projections=True),
 ]
-
-
-@pytest.fixture
-def version():
-    return "26.1"
-
-
-@pytest.fixture
-def projections():
-    return True
 
 
 def connect(node):

@@ -7,12 +7,7 @@ import pytest
 from tests.support.link_reads import fill, over_link, read, round_trips
 from trio_extreme import Aggregates, EventTypes, NewEvent
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
-
-@pytest.fixture
-def version():
-    return "23.10"
+pytestmark = [pytest.mark.usefixtures("autojump_clock"), pytest.mark.versions("23.10")]
 
 
 @dataclass

@@ -23,7 +23,6 @@ from trio_extreme import (
     NewEvent,
     SqliteCheckpoints,
     UnreadableEvent,
-    open_admin,
     open_connection,
     run_listeners,
 )
@@ -38,12 +37,6 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(params=["5.0", "26.1"], ids=["tcp", "grpc"])
 async def node(request, autojump_clock):
     async with open_node(port=None, version=request.param, projections=True) as opened:
-        yield opened
-
-
-@pytest.fixture
-async def admin(node):
-    async with open_admin(node.settings, connect=node.connect) as opened:
         yield opened
 
 

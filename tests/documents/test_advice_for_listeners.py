@@ -31,7 +31,6 @@ from trio_extreme import (
     PersistentSettings,
     Position,
     ReadModelVersion,
-    open_admin,
     open_connection,
     run_listeners,
 )
@@ -40,21 +39,9 @@ from trio_extreme.listeners.service.removing import remove_listener
 
 __all__ = ["dsn", "postgres", "postgres_service", "service"]
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.versions("26.1"), pytest.mark.node_options(projections=True)]
 
 CATEGORY = "$ce-account"
-
-
-@pytest.fixture
-async def node(autojump_clock):
-    async with open_node(port=None, version="26.1", projections=True) as opened:
-        yield opened
-
-
-@pytest.fixture
-async def admin(node):
-    async with open_admin(node.settings, connect=node.connect) as opened:
-        yield opened
 
 
 async def refused(listener, advice):

@@ -31,7 +31,6 @@ from trio_extreme import (
     SqliteCheckpoints,
     StreamMetadata,
     blocking,
-    open_admin,
     open_connection,
     run_listeners,
 )
@@ -39,7 +38,7 @@ from trio_extreme.cli.root import commands
 from trio_extreme.embedded import User, open_node, run_inline
 from trio_extreme.testing import serve_event_store
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.versions("5.0", "26.1")]
 
 PASSWORD = "a-password"
 INTERN = Credentials("intern", PASSWORD)
@@ -48,11 +47,6 @@ WITH_SNAPSHOTS = ("write_metadata=()", 'write_metadata="services"')
 
 without_tcp = pytest.mark.parametrize("version", ["23.10", "26.1"])
 with_projections = pytest.mark.parametrize("projections", [True], ids=["projections"])
-
-
-@pytest.fixture(params=["5.0", "26.1"])
-def version(request):
-    return request.param
 
 
 @pytest.fixture
@@ -64,12 +58,6 @@ def projections():
 async def node(version, projections, autojump_clock):
     users = {"intern": User(PASSWORD)}
     async with open_node(port=None, version=version, projections=projections, users=users) as opened:
-        yield opened
-
-
-@pytest.fixture
-async def admin(node):
-    async with open_admin(node.settings, connect=node.connect) as opened:
         yield opened
 
 

@@ -15,7 +15,7 @@ from trio_extreme import ALL, START, Filter, Handlers, Listener, NewEvent, Postg
 
 __all__ = ["dsn", "postgres", "service"]
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.versions("26.1")]
 
 SETUP = "CREATE TABLE IF NOT EXISTS items (stream TEXT, number INTEGER)"
 ITEMS = "SELECT * FROM items ORDER BY stream, number"
@@ -31,11 +31,6 @@ async def write_and_handle(conn, store, *streams):
     listener = Listener(conn, ALL, add_item, filter=Filter.by_stream("order-"), checkpoints=store, name="items")
     async with running(listener):
         await listener.reached(await conn.head())
-
-
-@pytest.fixture
-def version():
-    return "26.1"
 
 
 @pytest.mark.parametrize("history", ["complete", "truncated", "before the start"])

@@ -16,7 +16,7 @@ from trio_extreme import CheckpointError, Filter, NewEvent, PostgresCheckpoints,
 
 __all__ = ["dsn", "postgres", "postgres_service", "service"]
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.versions("26.1")]
 
 CATCH_UP = """
 from examples.django_shop.events import conn
@@ -27,11 +27,6 @@ listener = make_listener(conn)
 with blocking.run_listeners(listener):
     listener.catch_up()
 """
-
-
-@pytest.fixture
-def version():
-    return "26.1"
 
 
 def test_after_djangos_flush_the_read_model_of_the_example_is_built_again(tmp_path, event_store_server):

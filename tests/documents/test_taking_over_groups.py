@@ -16,7 +16,7 @@ from tests.support.pages import read_page
 from trio_extreme import ALL, Filter, NewEvent, SqliteCheckpoints, aio, blocking
 from trio_extreme.testing import serve_event_store
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.versions("26.1")]
 
 PAGE = read_page("taking-over")
 (CODE,) = [block for block in re.findall(r"^```py\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE) if "def drain" in block]
@@ -136,11 +136,6 @@ class Mailer:
     def wait_for_all(self):
         wait_until(lambda: self.handled[self.written - 1])
         assert sorted(self.handled) == list(range(self.written))
-
-
-@pytest.fixture
-def version():
-    return "26.1"
 
 
 @pytest.fixture

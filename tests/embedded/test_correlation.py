@@ -5,22 +5,11 @@ import json
 import pytest
 import trio
 
-from trio_extreme import START, ConsumerStrategy, NewEvent, PersistentSettings, open_admin, open_connection
-from trio_extreme.embedded import open_node
+from trio_extreme import START, ConsumerStrategy, NewEvent, PersistentSettings, open_admin
+
+pytestmark = [pytest.mark.versions("26.1"), pytest.mark.node_options(projections=True)]
 
 ON_SERVERS = [("r7", "r7"), (42, "42"), (True, "True"), ("", ""), ("2026-01-02T03:04:05Z", "01/02/2026 03:04:05")]
-
-
-@pytest.fixture
-async def node(autojump_clock):
-    async with open_node(version="26.1", port=None, projections=True) as node:
-        yield node
-
-
-@pytest.fixture
-async def conn(node):
-    async with open_connection(node.settings, connect=node.connect) as conn:
-        yield conn
 
 
 async def place(conn, *correlations):

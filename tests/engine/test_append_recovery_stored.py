@@ -11,19 +11,10 @@ from trio_extreme.client.connection import open_engine
 from trio_extreme.client.transports import transport_for
 from trio_extreme.engine.engine import Engine
 
+pytestmark = pytest.mark.versions("23.10", "26.1", ids=["tcp", "grpc"])
+
 FIRST_PAGE = 8
 """Events that a search reads at first."""
-
-
-@pytest.fixture(params=["23.10", "26.1"], ids=["tcp", "grpc"])
-def version(request):
-    return request.param
-
-
-@pytest.fixture
-async def node(version, autojump_clock, open_test_node):
-    async with open_test_node(port=None, version=version) as opened:
-        yield opened
 
 
 @pytest.fixture

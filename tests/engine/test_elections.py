@@ -25,12 +25,7 @@ from trio_extreme import (
 )
 from trio_extreme.embedded import open_cluster
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
-
-@pytest.fixture(params=["22.10", "26.1"])
-def version(request):
-    return request.param
+pytestmark = [pytest.mark.usefixtures("autojump_clock"), pytest.mark.versions("22.10", "26.1")]
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from trio_extreme import NewEvent, StreamDeleted, blocking
 
 __all__ = ["server"]
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.versions("26.1")]
 
 WITH_SLOW_BANK = """
 import asyncio, os, runpy
@@ -29,11 +29,6 @@ async def charge_later(idempotency_key, charge=bank.charge):
 bank.charge = charge_later
 runpy.run_module("examples.ticket_shop", run_name="__main__")
 """
-
-
-@pytest.fixture
-def version():
-    return "26.1"
 
 
 @pytest.fixture

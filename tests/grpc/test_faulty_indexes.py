@@ -20,7 +20,7 @@ from tests.support.read_models import SqliteModel
 from tests.support.scavenged import record_reads, scavenge
 from trio_extreme import ALL, ANY, Filter, NewEvent, Position, ServerError
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
+pytestmark = [pytest.mark.usefixtures("autojump_clock"), pytest.mark.versions(*GENERATIONS)]
 
 ORDERS = Filter.by_index("$idx-ce-order")
 PLACED = Filter.by_index("$idx-et-Placed")
@@ -28,11 +28,6 @@ BATCH = 10
 
 on_26_0 = pytest.mark.parametrize("version", ["26.0"])
 on_26_1 = pytest.mark.parametrize("version", ["26.1"])
-
-
-@pytest.fixture(params=GENERATIONS)
-def version(request):
-    return request.param
 
 
 @pytest.fixture

@@ -12,12 +12,7 @@ from trio_extreme.grpc.leaving import PROXY_LAG
 
 __all__ = ["node"]  # The node of this folder would ignore credentials.
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
-
-@pytest.fixture
-def version():
-    return "26.1"
+pytestmark = [pytest.mark.usefixtures("autojump_clock"), pytest.mark.versions("26.1")]
 
 
 async def park_and_leave(conn, stream, count):

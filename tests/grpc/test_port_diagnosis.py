@@ -18,12 +18,9 @@ from trio_extreme.net.transport import start_tls
 
 __all__ = ["node"]  # The node of this folder would ignore credentials.
 
+pytestmark = pytest.mark.versions("26.1")
+
 check = partial(check_grpc, authority="db", secure=False, seconds=7)
-
-
-@pytest.fixture
-def version():
-    return "26.1"
 
 
 def serving(nursery, serve):

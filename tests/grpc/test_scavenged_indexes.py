@@ -9,7 +9,7 @@ from tests.support.scavenged import before_reads, record_reads, scavenge, typed
 from trio_extreme import ANY, CaughtUp, Filter, LogEvent, NewEvent, ServerError
 from trio_extreme.embedded.grpc import indexes as node_indexes
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
+pytestmark = [pytest.mark.usefixtures("autojump_clock"), pytest.mark.versions(*GENERATIONS)]
 
 ORDERS = Filter.by_index("$idx-ce-or.der")
 RUN = 12
@@ -19,11 +19,6 @@ RUN = 12
 def small_batches(monkeypatch):
     """Runs of `RUN` events cut a read, instead of runs of 2,000."""
     shrink_batches(monkeypatch, RUN)
-
-
-@pytest.fixture(params=GENERATIONS)
-def version(request):
-    return request.param
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from tests.support.grpc_nodes import open_calls
-from tests.support.helpers import new_events
+from tests.support.helpers import new_events, numbers
 from trio_extreme import (
     ANY,
     START,
@@ -40,10 +40,6 @@ async def node(version, autojump_clock):
     """A node that checks credentials."""
     async with open_node(port=None, version=version) as opened:
         yield opened
-
-
-async def numbers(reader):
-    return [event.number async for event in reader]
 
 
 async def test_transactions_are_refused_before_anything_is_sent(conn):

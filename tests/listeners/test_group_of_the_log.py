@@ -6,12 +6,9 @@ from tests.behaviours.consuming import read_numbers
 from tests.support.listening import run_for
 from trio_extreme import ALL, START, Filter, GroupListener, NewEvent, Park, PersistentSettings, open_admin
 
+pytestmark = pytest.mark.versions("26.1")
+
 PARKED = "$persistentsubscription-$all::g-parked"
-
-
-@pytest.fixture
-def version():
-    return "26.1"
 
 
 async def test_a_bad_event_is_parked_and_can_be_replayed(node, conn):

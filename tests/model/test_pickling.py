@@ -9,17 +9,14 @@ import trio
 
 from trio_extreme import START, Handlers, InvalidArgument, NewEvent, PersistentSettings, TypedEvent
 
+pytestmark = pytest.mark.versions("22.10", "26.1")
+
 FIELDS = ("stream", "number", "type", "data", "metadata", "id", "is_json", "created", "link", "position", "checkpoint")
 
 
 @dataclass
 class Lent:
     member: str
-
-
-@pytest.fixture(params=["22.10", "26.1"])
-def version(request):
-    return request.param
 
 
 def pickled(value):

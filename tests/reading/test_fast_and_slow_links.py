@@ -12,14 +12,9 @@ from trio_extreme.embedded import open_node
 from trio_extreme.messages import Command
 from trio_extreme.tcp.link_speed import LinkSpeed
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
+pytestmark = [pytest.mark.usefixtures("autojump_clock"), pytest.mark.versions("23.10")]
 
 INVOICES = Filter.by_stream("invoice")
-
-
-@pytest.fixture
-def version():
-    return "23.10"
 
 
 async def follow(subscription, count=inf, progress=None):

@@ -7,12 +7,7 @@ from tests.support.link_reads import ROUND_TRIP, fill, over_link, read, round_tr
 from trio_extreme import open_connection
 from trio_extreme.engine.page_sizes import PageSizer
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
-
-@pytest.fixture
-def version():
-    return "23.10"
+pytestmark = [pytest.mark.usefixtures("autojump_clock"), pytest.mark.versions("23.10")]
 
 
 class PausingDownload(trio.abc.ReceiveStream):

@@ -7,12 +7,7 @@ from tests.support.helpers import new_events
 from trio_extreme import CaughtUp
 from trio_extreme.reading.catch_up import CatchUpSubscription
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
-
-@pytest.fixture(params=["4.1.1", "26.1"])
-def version(request):
-    return request.param
+pytestmark = [pytest.mark.usefixtures("autojump_clock"), pytest.mark.versions("4.1.1", "26.1")]
 
 
 async def test_it_subscribes_when_the_consumer_learns_that_it_has_caught_up(conn, monkeypatch):

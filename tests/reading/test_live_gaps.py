@@ -19,14 +19,11 @@ from trio_extreme import (
     StreamMissing,
 )
 
+pytestmark = pytest.mark.versions("5.0", "26.1")
+
 GAP = Reconnected(gap_possible=True)
 
 over_grpc = pytest.mark.parametrize("version", ["26.1"])
-
-
-@pytest.fixture(params=["5.0", "26.1"])
-def version(request):
-    return request.param
 
 
 async def received(events):

@@ -20,6 +20,8 @@ from trio_extreme import (
     TooManyConsumers,
 )
 
+pytestmark = pytest.mark.versions("4.1.1", "26.1", pytest.param("22.10", marks=pytest.mark.long))
+
 POLL = 0.05
 OURS = Filter.by_stream("people")
 
@@ -35,11 +37,6 @@ READERS = {
     "log": lambda conn: conn.read_all(page_size=2),
     "filtered": lambda conn: conn.read_all(filter=OURS, page_size=2),
 }
-
-
-@pytest.fixture(params=["4.1.1", "26.1", pytest.param("22.10", marks=pytest.mark.long)])
-def version(request):
-    return request.param
 
 
 @pytest.fixture

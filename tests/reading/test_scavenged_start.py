@@ -7,12 +7,9 @@ from tests.support.grpc_nodes import open_over_grpc
 from tests.support.scavenged import before_reads, record_reads, scavenge, typed
 from trio_extreme import ALL, ANY, STOP, CaughtUp, Filter, Listener, MemoryCheckpoints, open_connection
 
+pytestmark = pytest.mark.versions("22.10", "23.10", "26.1")
+
 OURS = Filter.by_stream("s")
-
-
-@pytest.fixture(params=["22.10", "23.10", "26.1"])
-def version(request):
-    return request.param
 
 
 @pytest.fixture

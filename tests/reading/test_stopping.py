@@ -10,6 +10,8 @@ from tests.support.helpers import new_events
 from tests.support.turns import pass_turns
 from trio_extreme import Filter, GroupListener, NewEvent, SubscriptionDropped
 
+pytestmark = pytest.mark.versions("23.10", "26.1")
+
 TURNS = range(40)
 KINDS = {
     "stream": lambda conn, name: conn.subscribe(name),
@@ -18,11 +20,6 @@ KINDS = {
     "live": lambda conn, name: conn.subscribe_live(name),
     "group": lambda conn, name: conn.subscribe_persistent(name, "group"),
 }
-
-
-@pytest.fixture(params=["23.10", "26.1"])
-def version(request):
-    return request.param
 
 
 @pytest.mark.parametrize("kind", ["stream", *(pytest.param(kind, marks=pytest.mark.slow) for kind in [*KINDS][1:])])

@@ -12,7 +12,6 @@ from trio_extreme.aggregates.history import History
 from trio_extreme.aggregates.second_uses import Uses
 from trio_extreme.aggregates.turns import Turn
 from trio_extreme.net import reminders
-from trio_extreme.operations.writing import Append
 
 
 @contextmanager
@@ -118,19 +117,6 @@ def warns_too_early():
 def timeouts_add_up():
     """Each call has the whole timeout once it has the turn."""
     with patch.object(commands, "note_outage", lambda *_: None):
-        yield
-
-
-@contextmanager
-def empty_append_sent_as_it_is():
-    """A refusal for a new stream is confirmed by an empty append with NO_STREAM."""
-    initialise = Append.__init__
-
-    def unchanged(self, stream, events, expected, **options):
-        initialise(self, stream, events, expected, **options)
-        self.expected, self.replaced, self.has_steps = expected, None, False
-
-    with patch.object(Append, "__init__", unchanged):
         yield
 
 

@@ -1,29 +1,17 @@
 """Days of commands: no account is overdrawn, no id counts twice, no result is lost, and no wait is silent."""
 
-from collections import Counter
-
 import pytest
 
-from tests.simulation import bugs_commands
+from tests.simulation import bugs_commands, bugs_scavenged
 from tests.simulation.commands import KINDS, kind_of, simulate_commands
 from tests.simulation.elections import ELECTIONS
+from tests.support.simulated_days import run_days
 
 pytestmark = pytest.mark.slow
 
 
-def run_days(seeds):
-    """Return what happened on these days. Fails at the first that has a problem."""
-    counts = Counter()
-    for seed in seeds:
-        day = simulate_commands(seed)
-        if day.problems:
-            pytest.fail("\n".join(day.report()), pytrace=False)
-        counts += day.counts
-    return counts
-
-
 def test_a_few_days():
-    counts = run_days(range(2 * len(KINDS)))
+    counts = run_days(simulate_commands, range(2 * len(KINDS)))
     # It did not pass because nothing happened.
     often = (
         "acknowledged",
@@ -47,7 +35,7 @@ def test_a_few_days():
 
 @pytest.mark.long
 def test_a_hundred_days():
-    counts = run_days(range(100))
+    counts = run_days(simulate_commands, range(100))
     assert all(counts[kind] > 10 for kind in ELECTIONS)
     assert counts["TooManyConflicts"] < counts["acknowledged"] / 100
 
@@ -83,7 +71,7 @@ def planted(bug, kind, symptom, protocols=(TCP, GRPC), *, quick=()):
         # These need the answers of 26.1.
         *planted(bugs_commands.transfer_in_two_appends, "rough", "money is not conserved", (GRPC,)),
         *planted(bugs_commands.purpose_ignored, "rough", "its events are not those", (GRPC,)),
-        *planted(bugs_commands.empty_append_sent_as_it_is, "rough", "break every scavenge", (GRPC,), quick=(GRPC,)),
+        *planted(bugs_scavenged.empty_append_sent_as_it_is, "rough", "break every scavenge", (GRPC,), quick=(GRPC,)),
         *planted(bugs_commands.same_event_ids, "rough", "has got a position twice", (GRPC,)),
     ],
 )

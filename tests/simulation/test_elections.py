@@ -1,31 +1,19 @@
 """Days of elections: each append is written once and in order, and its caller nearly always learns the outcome."""
 
-from collections import Counter
-
 import pytest
 
 from tests.simulation import bugs_clusters
 from tests.simulation.bugs import planted
 from tests.simulation.bugs_clusters import absent_taken_for_proof
 from tests.simulation.elections import ELECTIONS, ROUTES, STARTS, simulate_elections
+from tests.support.simulated_days import run_days
 
 OVER_TCP, OVER_GRPC = range(0, 50, 2), range(1, 50, 2)
 
 
-def run_days(seeds):
-    """Return what happened on these days. Fails at the first that has a problem."""
-    counts = Counter()
-    for seed in seeds:
-        day = simulate_elections(seed)
-        if day.problems:
-            pytest.fail("\n".join(day.report()), pytrace=False)
-        counts += day.counts
-    return counts
-
-
 @pytest.mark.slow
 def test_a_few_days():
-    counts = run_days(range(12))
+    counts = run_days(simulate_elections, range(12))
     # It did not pass because nothing happened.
     assert counts["interrupted"] > 20
     assert counts["acknowledged"] > 200
@@ -35,7 +23,7 @@ def test_a_few_days():
 
 @pytest.mark.long
 def test_two_thousand_days():
-    counts = run_days(range(2000))
+    counts = run_days(simulate_elections, range(2000))
     assert all(
         counts[name] > 100 for name in (*ELECTIONS, *ROUTES, *STARTS, "go_away", "reset_call", "atomic", "group")
     )
@@ -61,7 +49,7 @@ def test_believing_the_denial_of_a_starting_node_is_found_within_two_hundred_see
         seeds = [17, 193, *range(1, 200, 2)]
         seed = next((seed for seed in seeds if is_found(simulate_elections(seed))), None)
     assert seed is not None
-    run_days([seed])
+    run_days(simulate_elections, [seed])
 
 
 @pytest.mark.long

@@ -1,10 +1,9 @@
 """Days on which releases change their handlers and filters in place: each has all its events, or is stopped."""
 
-from collections import Counter
-
 import pytest
 
 from tests.simulation.gaps import simulate_gaps
+from tests.support.simulated_days import run_days
 from trio_extreme.listeners.gaps import check, functions
 
 pytestmark = pytest.mark.slow
@@ -15,10 +14,8 @@ OUTCOMES = ["runs at once", "gap of a filter", "gap of a type", "patched", "rebu
 
 @pytest.mark.parametrize("seeds", [FEW, pytest.param(range(200), marks=pytest.mark.long)], ids=len)
 def test_a_release_has_all_its_events_or_is_stopped(seeds):
-    days = [simulate_gaps(seed) for seed in seeds]
-    assert {day.seed: day.problems for day in days if day.problems} == {}
-    counts = sum((day.counts for day in days), Counter())
-    assert all(counts[outcome] >= len(days) / 4 for outcome in OUTCOMES), counts
+    counts = run_days(simulate_gaps, seeds)
+    assert all(counts[outcome] >= len(seeds) / 4 for outcome in OUTCOMES), counts
 
 
 @pytest.mark.parametrize(

@@ -1,10 +1,9 @@
 """Days of recreated streams: subscriptions, listeners and commands miss no event."""
 
-from collections import Counter
-
 import pytest
 
 from tests.simulation.recreations import simulate_recreations
+from tests.support.simulated_days import run_days
 
 pytestmark = pytest.mark.slow
 
@@ -13,10 +12,8 @@ FEW = range(10)
 
 @pytest.mark.parametrize("seeds", [FEW, pytest.param(range(300), marks=pytest.mark.long)], ids=len)
 def test_no_event_is_missed(seeds):
-    days = [simulate_recreations(seed) for seed in seeds]
-    assert {day.seed: day.problems for day in days if day.problems} == {}
-    counts = sum((day.counts for day in days), Counter())
-    assert all(counts[name] > 3 * len(days) for name in ("recreations", "with skipped pushes", "cuts"))
+    counts = run_days(simulate_recreations, seeds)
+    assert all(counts[name] > 3 * len(seeds) for name in ("recreations", "with skipped pushes", "cuts"))
 
 
 @pytest.mark.parametrize(

@@ -1,10 +1,9 @@
 """Days of a group whose events share ids and have mixed sizes: deploys and changes of the window lose no event."""
 
-from collections import Counter
-
 import pytest
 
 from tests.simulation.shared_ids import simulate_shared_ids
+from tests.support.simulated_days import run_days
 
 pytestmark = pytest.mark.slow
 
@@ -14,10 +13,8 @@ FEW = [*range(8), 13, 85, 360, 461]
 
 @pytest.mark.parametrize("seeds", [FEW, pytest.param(range(150), marks=pytest.mark.long)], ids=len)
 def test_no_event_is_lost(seeds):
-    days = [simulate_shared_ids(seed) for seed in seeds]
-    assert {day.seed: day.problems for day in days if day.problems} == {}
-    counts = sum((day.counts for day in days), Counter())
-    assert all(counts[name] > len(days) / 4 for name in ("shared ids", "large events", "stops", "late joins"))
+    counts = run_days(simulate_shared_ids, seeds)
+    assert all(counts[name] > len(seeds) / 4 for name in ("shared ids", "large events", "stops", "late joins"))
 
 
 def test_a_consumer_that_returns_its_events_unchecked_is_found(monkeypatch):

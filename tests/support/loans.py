@@ -9,6 +9,7 @@ import trio
 
 import trio_extreme
 from tests.support.database_clock import jumping_between_statements
+from tests.support.helpers import problem_of
 from tests.support.postgres import query
 from tests.support.read_models import SqliteModel
 from trio_extreme import EventTypes, Filter, PostgresCheckpoints, SqliteCheckpoints, run_listeners
@@ -63,12 +64,6 @@ def make_deadlines(loans, store, api=trio_extreme, prefix="loan-", **options):
 def describe(events):
     """Return a sorted list with an item such as "1 return" for each event."""
     return sorted(f"{event.stream.removeprefix('loan-')} {event.json()['what']}" for event in events)
-
-
-def problem_of(running):
-    (status,) = running.status["listeners"]
-    assert status["is_stalled"] == (status["problem"] is not None)
-    return status["problem"]
 
 
 class Library:

@@ -64,12 +64,6 @@ async def open_servers(version, *, grpc=False, **options):
                 yield servers
 
 
-def problem_of(service):
-    (status,) = service.status["listeners"]
-    assert status["is_stalled"] == (status["problem"] is not None)
-    return status["problem"]
-
-
 def alarms(caplog):
     """Return the level of each message about a restore."""
     return [record.levelname for record in caplog.records if "restored" in record.getMessage()]

@@ -12,6 +12,7 @@ import pytest
 from tests.support.bridge_apis import until
 from tests.support.driver_fixtures import OTHERS
 from tests.support.drivers import Alchemy, Django, each_driver, handlers_of
+from tests.support.helpers import ignore
 from tests.support.postgres import query
 from trio_extreme import PostgresCheckpoints, ReadModelVersion
 from trio_extreme.checkpoints.django import DjangoCheckpoints
@@ -23,10 +24,6 @@ TABLE = "trio_extreme_replicas"
 NEVER = 3600
 each_store = each_driver(["own-aio", "asyncpg", "django"])
 one_store = each_driver(["own-blocking"])
-
-
-async def ignore(event, db):
-    pass
 
 
 class Service:

@@ -9,14 +9,11 @@ from opentelemetry import trace
 from trio_extreme import STOP, Listener, MemoryCheckpoints, NewEvent, aio, blocking
 from trio_extreme.telemetry import instrument
 
+pytestmark = pytest.mark.versions("4.1.1", "26.1")
+
 SAMPLED = f"00-{0xABC:032x}-{9:016x}-01"
 UNSAMPLED = f"00-{0xABC:032x}-{9:016x}-00"
 IDS = {"$traceId": f"{0xDEF:032x}", "$spanId": f"{7:016x}"}
-
-
-@pytest.fixture(params=["4.1.1", "26.1"])
-def version(request):
-    return request.param
 
 
 def current_trace():

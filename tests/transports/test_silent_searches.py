@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
+from tests.support.helpers import numbers
 from tests.support.proxy import open_proxy
 from tests.support.scavenged import before_reads, typed
 from tests.support.service_user import open_service_node
@@ -32,10 +33,6 @@ async def searching(seconds, *, cut_after, version="26.1", **changes):
             before_reads(node, search)
             with trio.fail_after(1000):  # noqa: ASYNC100 - the test waits inside
                 yield node, conn
-
-
-async def numbers(reader):
-    return [event.number async for event in reader]
 
 
 @pytest.mark.parametrize(("cut_after", "ends_after"), [(60, 120), (4, 32)])

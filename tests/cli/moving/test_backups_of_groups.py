@@ -8,12 +8,9 @@ from tests.support.moves import url_of
 from tests.support.other_clients import create_as_other_clients
 from trio_extreme import NewEvent, PersistentSettings
 
+pytestmark = pytest.mark.node_options(version="23.10")
+
 LISTS = "$persistentSubscriptionConfig"
-
-
-@pytest.fixture
-def server_options():
-    return {"version": "23.10"}
 
 
 @pytest.fixture

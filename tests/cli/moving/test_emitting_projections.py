@@ -5,12 +5,7 @@ import pytest
 from tests.support.projecting import amounts, query
 from trio_extreme import ANY, Acl, NewEvent, open_admin
 
-pytestmark = pytest.mark.slow
-
-
-@pytest.fixture
-def server_options():
-    return {"projections": True}
+pytestmark = [pytest.mark.slow, pytest.mark.node_options(projections=True)]
 
 
 @pytest.fixture

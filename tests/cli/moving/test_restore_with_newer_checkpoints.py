@@ -10,12 +10,9 @@ from tests.cli.exporting import numbers, wait_for_links
 from tests.cli.shell import numbered
 from trio_extreme import ALL, Connection, FileCheckpoints, Filter, Listener, NewEvent, Position
 
+pytestmark = pytest.mark.node_options(projections=True)
+
 AHEAD = "its read model is ahead of the events"
-
-
-@pytest.fixture
-def server_options():
-    return {"projections": True}
 
 
 @pytest.fixture

@@ -24,14 +24,9 @@ from trio_extreme import (
 )
 from trio_extreme.copying.writer import Writer
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.node_options(version="23.10")]
 
 FAILURE = "before the restore was complete"
-
-
-@pytest.fixture
-def server_options():
-    return {"version": "23.10"}
 
 
 @pytest.fixture

@@ -8,15 +8,10 @@ from tests.support.moves import Move
 from tests.support.snapshots import stored_in
 from trio_extreme import Snapshots
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.node_options(projections=True)]
 
 STATES = {"number": (int, 7), "text": (str, "7"), "nothing": (None, None), "object": (dict[int, float], {2: 1.0})}
 """The data of a snapshot can be any JSON value."""
-
-
-@pytest.fixture
-def server_options():
-    return {"projections": True}
 
 
 def kind_on(conn, stream):

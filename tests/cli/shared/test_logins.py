@@ -8,10 +8,7 @@ from tests.cli.shell import run
 from trio_extreme import Acl, NewEvent, StreamMetadata, open_connection
 from trio_extreme.embedded import User
 
-
-@pytest.fixture
-def server_options():
-    return {"version": "23.10", "users": {"shop": User("sesame"), "guest": User("sesame")}}
+pytestmark = pytest.mark.node_options(version="23.10", users={"shop": User("sesame"), "guest": User("sesame")})
 
 
 @pytest.fixture(params=["tcp", "grpc"])

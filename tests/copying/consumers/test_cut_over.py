@@ -28,12 +28,9 @@ from trio_extreme import (
 from trio_extreme.copying import move_checkpoints, translate_checkpoint
 from trio_extreme.embedded import open_node
 
+pytestmark = pytest.mark.node_options(projections=True)
+
 PARKED = "$persistentsubscription-$ce-order::g-parked"
-
-
-@pytest.fixture
-def projections():
-    return True
 
 
 async def place(conn, kinds):

@@ -7,14 +7,11 @@ from tests.support.listening import Seen, listen, run_for
 from trio_extreme import ALL, CheckpointError, Filter, MemoryCheckpoints, NewEvent, open_admin
 from trio_extreme.copying import move_checkpoints
 
+pytestmark = pytest.mark.node_options(projections=True)
+
 SOURCES = {"order-1": None, "$ce-order": None, ALL: Filter.by_stream("order-")}
 
 each_stream = pytest.mark.parametrize("stream", SOURCES)
-
-
-@pytest.fixture
-def projections():
-    return True
 
 
 async def run(conn, stream, store):

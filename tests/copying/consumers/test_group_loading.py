@@ -8,19 +8,11 @@ from tests.support.projecting import admin_of
 from trio_extreme import ALL, START, Connection, ConsumerStrategy, Filter, NewEvent, PersistentSettings, open_connection
 from trio_extreme.embedded import open_node
 
+pytestmark = [pytest.mark.versions("26.1"), pytest.mark.node_options(projections=True)]
+
 PINNED = EAGER.replace(
     start_from=START, resolve_link_tos=True, named_consumer_strategy=ConsumerStrategy.PINNED_BY_CORRELATION
 )
-
-
-@pytest.fixture
-def version():
-    return "26.1"
-
-
-@pytest.fixture
-def projections():
-    return True
 
 
 @pytest.fixture

@@ -7,12 +7,7 @@ from tests.support.projecting import admin_of, check, move, query, start
 from trio_extreme import ALL, START, Filter, MemoryCheckpoints, NewEvent
 from trio_extreme.copying import move_checkpoints, translate_checkpoint
 
-pytestmark = pytest.mark.slow
-
-
-@pytest.fixture
-def projections():
-    return True
+pytestmark = [pytest.mark.slow, pytest.mark.node_options(projections=True)]
 
 
 async def end_of_log(conn):

@@ -9,15 +9,10 @@ from trio_extreme import ALL, START, Acl, NewEvent
 from trio_extreme.copying import translate_checkpoint
 from trio_extreme.copying.writer import Writer
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.node_options(projections=True)]
 
 PARKED = "$persistentsubscription-invoices::g-parked"
 FROM_START = EAGER.replace(start_from=START)
-
-
-@pytest.fixture
-def projections():
-    return True
 
 
 async def change(node, method, name="p"):

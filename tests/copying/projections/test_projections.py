@@ -9,18 +9,13 @@ from tests.support.copying import events, scavenge
 from tests.support.projecting import admin_of, amounts, check, deploy, move, query, reset, start
 from trio_extreme import ANY, Admin, Filter, NewEvent, ProjectionDetails, StreamMetadata
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.node_options(projections=True)]
 
 LOST = {
     "$projections-p": "projection 'p' has another state on the target",
     "invoices": "event 0 is not emitted on the target",
 }
 OTHER_QUERY = {"$projections-p": "projection 'p' has another query on the target; a cut-over lists what to do"}
-
-
-@pytest.fixture
-def projections():
-    return True
 
 
 async def lose_first_order(servers):

@@ -9,7 +9,7 @@ from tests.support.copying import read, scavenge
 from tests.support.projecting import admin_of, deploy, place, query, reset
 from trio_extreme import ANY, AccessDenied, Acl, Credentials, StreamDeleted
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.node_options(projections=True)]
 
 FEW = (0, 1, 2, 26)
 """The seeds of every run. In the last one, only rights or limits differ."""
@@ -19,11 +19,6 @@ ORDERS = ("order-1", "order-2", "order-3")
 EMITTED = ("invoices", "large")
 STREAMS = (*ORDERS, *EMITTED, "$ce-order")
 QUERY = query("emit('invoices', 'Invoice', e.body); if (e.body.n % 3 == 0) emit('large', 'Invoice', e.body)")
-
-
-@pytest.fixture
-def projections():
-    return True
 
 
 class History:

@@ -8,15 +8,10 @@ from tests.support.copying import events, log, read, scavenge
 from tests.support.projecting import amounts, check, deploy, move, place, query, reset, start
 from trio_extreme import ANY, Acl, NewEvent, StreamMetadata, StreamNotFound
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.node_options(projections=True)]
 
 HR = Acl(read="hr")
 DIFFER = "its rights or limits differ; repeat the cut-over"
-
-
-@pytest.fixture
-def projections():
-    return True
 
 
 async def rules(conn, stream):

@@ -16,12 +16,9 @@ from trio_extreme.grpc.messages import streams
 
 __all__ = ["node"]  # The node of this folder would ignore credentials.
 
+pytestmark = pytest.mark.versions("26.1")
+
 ADMIN = {"authorization": "Basic YWRtaW46Y2hhbmdlaXQ="}
-
-
-@pytest.fixture
-def version():
-    return "26.1"
 
 
 @pytest.fixture

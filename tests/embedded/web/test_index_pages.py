@@ -7,11 +7,7 @@ from tests.support.user_indexes import DEFINITION, ask_index
 from trio_extreme import open_connection
 from trio_extreme.embedded import User, open_node
 
-
-@pytest.fixture
-async def node(autojump_clock):
-    async with open_node(port=None, version="26.2", users={"jane": User("secret")}) as node:
-        yield node
+pytestmark = [pytest.mark.versions("26.2"), pytest.mark.node_options(users={"jane": User("secret")})]
 
 
 async def test_each_change_is_stored_once_in_both_streams(node):

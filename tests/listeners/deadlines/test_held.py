@@ -6,8 +6,9 @@ import pytest
 import trio
 
 from tests.sessions.steps import GRPC, TCP
+from tests.support.helpers import problem_of
 from tests.support.listening import logged
-from tests.support.loans import DAY, HOUR, START, Dropped, due, in_sqlite, problem_of
+from tests.support.loans import DAY, HOUR, START, Dropped, due, in_sqlite
 from trio_extreme import CheckpointError, DeadlineEntry, InvalidArgument, run_listeners
 
 

@@ -4,7 +4,8 @@ import pytest
 import trio
 
 from tests.support.bridge_apis import wait_until
-from tests.support.loans import HOUR, due, problem_of
+from tests.support.helpers import problem_of
+from tests.support.loans import HOUR, due
 
 pytestmark = [pytest.mark.postgres, pytest.mark.parametrize("database", ["postgres"], indirect=True)]
 

@@ -44,10 +44,7 @@ from trio_extreme import (
 
 __all__ = ["add_role", "face", "mariadb", "mariadb_server", "server"]
 
-
-@pytest.fixture
-def version():
-    return "26.1"
+pytestmark = pytest.mark.versions("26.1")
 
 
 @pytest.fixture

@@ -25,10 +25,7 @@ from trio_extreme import (
 )
 from trio_extreme.embedded import User, open_node
 
-
-@pytest.fixture(params=["23.10", "26.1"])
-def version(request):
-    return request.param
+pytestmark = pytest.mark.versions("23.10", "26.1")
 
 
 def open_shop_node(version):

@@ -7,19 +7,14 @@ from tests.sessions.steps import always_both_protocols
 from tests.support.listening import listen
 from tests.support.projection_resets import remove_event_ref, run_to_end, stops
 from trio_extreme import MemoryCheckpoints, NewEvent, SqliteCheckpoints, open_admin, run_listeners
-from trio_extreme.embedded import open_node, run_inline
+from trio_extreme.embedded import run_inline
 
 QUERY = "fromCategory('order').when({Placed: (s, e) => { emit('sold', 'Sold', {}); }})"
 WRITERS = {"sold": "sales", "$category-order": "$stream_by_category"}
 
-pytestmark = always_both_protocols
+pytestmark = [always_both_protocols, pytest.mark.node_options(projections=True)]
+
 each_stream = pytest.mark.parametrize("stream", WRITERS)
-
-
-@pytest.fixture
-async def node(version, autojump_clock):
-    async with open_node(port=None, version=version, projections=True) as opened:
-        yield opened
 
 
 @pytest.fixture

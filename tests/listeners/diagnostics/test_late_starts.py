@@ -22,10 +22,7 @@ from trio_extreme.checkpoints.threads import run_inline
 from trio_extreme.embedded import open_node
 from trio_extreme.listeners.partitions.layout_changes import store_start
 
-
-@pytest.fixture(params=["23.10", "26.1"])
-def version(request):
-    return request.param
+pytestmark = pytest.mark.versions("23.10", "26.1")
 
 
 @pytest.fixture

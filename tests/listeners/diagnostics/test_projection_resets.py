@@ -12,25 +12,13 @@ from trio_extreme import (
     NewEvent,
     SqliteCheckpoints,
     StreamMetadata,
-    open_admin,
     run_listeners,
 )
 from trio_extreme.checkpoints.threads import run_inline
-from trio_extreme.embedded import open_node
+
+pytestmark = pytest.mark.node_options(projections=True)
 
 STREAM = "$ce-order"
-
-
-@pytest.fixture
-async def node(version, autojump_clock):
-    async with open_node(port=None, version=version, projections=True) as opened:
-        yield opened
-
-
-@pytest.fixture
-async def admin(node):
-    async with open_admin(node.settings, connect=node.connect) as opened:
-        yield opened
 
 
 async def place(conn, node):

@@ -37,10 +37,7 @@ from trio_extreme import (
 )
 from trio_extreme.checkpoints import DatabaseUnavailable
 
-
-@pytest.fixture(params=["4.1.1", "26.1"])
-def version(request):
-    return request.param
+pytestmark = pytest.mark.versions("4.1.1", "26.1")
 
 
 # --- starting

@@ -28,6 +28,8 @@ from trio_extreme import (
 from trio_extreme.telemetry import instrument
 from trio_extreme.testing.threaded import serve_event_store
 
+pytestmark = pytest.mark.versions("26.1")
+
 ORDERS = Filter.by_type("Order")
 DELETED = "$streamDeleted"
 
@@ -35,11 +37,6 @@ DELETED = "$streamDeleted"
 @dataclass
 class OrderPlaced:
     pass
-
-
-@pytest.fixture
-def version():
-    return "26.1"
 
 
 def handling(*names, types=None, kind=Handlers):

@@ -14,10 +14,7 @@ from trio_extreme import (
     Skip,
 )
 
-
-@pytest.fixture(params=["4.1.1", "26.1"])
-def version(request):
-    return request.param
+pytestmark = pytest.mark.versions("4.1.1", "26.1")
 
 
 async def fail_in_cleanup(*_):

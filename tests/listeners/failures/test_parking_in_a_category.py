@@ -11,18 +11,13 @@ from tests.support.listening import listen, running
 from tests.support.pages import read_page
 from tests.support.two_replicas import postgres_service, service
 from trio_extreme import GroupListener, Handlers, Park, Retry
-from trio_extreme.embedded import open_node
 
 __all__ = ["postgres_service", "service"]
 
+pytestmark = pytest.mark.node_options(projections=True)
+
 WARNING = "in their own category"
 (OF_THE_GUIDE,) = re.findall(r'Park\("(.+?)"\)', read_page("listeners"))
-
-
-@pytest.fixture
-async def node(version, autojump_clock):
-    async with open_node(port=None, version=version, projections=True) as opened:
-        yield opened
 
 
 async def fail(event, *_):

@@ -24,6 +24,8 @@ from trio_extreme import (
     UnknownEventType,
 )
 
+pytestmark = pytest.mark.versions("5.0.11", "26.1")
+
 GROUP_PARKED = "$persistentsubscription-bikes::billing-parked"
 
 
@@ -35,11 +37,6 @@ class Docked:
 @dataclass
 class Fined:
     cents: int
-
-
-@pytest.fixture(params=["5.0.11", "26.1"])
-def version(request):
-    return request.param
 
 
 def billing(billed, *classes, strict=None, ignore=()):

@@ -4,6 +4,7 @@ import pytest
 import trio
 
 from tests.listeners.gaps.shop import BOTH, STOCK
+from tests.support.helpers import ignore
 from tests.support.listening import running
 from trio_extreme import CheckpointBeyondEnd, CheckpointError, Filter, NewEvent, open_connection
 from trio_extreme.embedded import open_node
@@ -11,10 +12,6 @@ from trio_extreme.embedded import open_node
 SEARCH = "searches the events"
 
 BUILT_IN_INDEXES = [Filter.by_index("$idx-ce-stock"), Filter.by_index("$idx-et-Sold")]
-
-
-async def ignore(event, db):
-    pass
 
 
 async def test_filters_change_without_missing_anything(shop, caplog):

@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from tests.listeners.gaps.shop import BOTH, STOCK
+from tests.support.helpers import ignore
 from tests.support.listening import running
 from trio_extreme import (
     ALL,
@@ -34,10 +35,6 @@ class Sold:
 
 @dataclass
 class Returned:
-    pass
-
-
-async def ignore(event, db):
     pass
 
 

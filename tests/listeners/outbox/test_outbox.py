@@ -38,10 +38,7 @@ from trio_extreme import (
 )
 from trio_extreme.embedded import open_node, run_inline
 
-
-@pytest.fixture(params=["4.1.1", "26.1"])
-def version(request):
-    return request.param
+pytestmark = pytest.mark.versions("4.1.1", "26.1")
 
 
 async def count_log(conn):

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from tests.support.apis import each_api
-from tests.support.helpers import new_events
+from tests.support.helpers import ignore, new_events
 from tests.support.read_models import PostgresModel, SqliteModel
 from trio_extreme import END, InvalidArgument, OperationTimedOut, ReadModelVersion
 from trio_extreme.testing import serve_event_store
@@ -20,10 +20,6 @@ pytestmark = [each_api, pytest.mark.slow]
 def settings():
     with serve_event_store(version="26.1") as server:
         yield server.settings
-
-
-async def ignore(event, db):
-    pass
 
 
 @contextmanager

@@ -21,12 +21,7 @@ from trio_extreme import (
     run_listeners,
 )
 
-pytestmark = pytest.mark.service_user
-
-
-@pytest.fixture(params=["20.10", "26.1"])
-def version(request):
-    return request.param
+pytestmark = [pytest.mark.service_user, pytest.mark.versions("20.10", "26.1")]
 
 
 async def stop(event):

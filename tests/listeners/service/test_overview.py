@@ -34,12 +34,9 @@ from trio_extreme.listeners.service.overview import PartitionView, load_overview
 
 __all__ = ["shop"]
 
+pytestmark = pytest.mark.versions("26.1")
+
 EVENT = {"stream": "people", "number": 0}
-
-
-@pytest.fixture
-def version():
-    return "26.1"
 
 
 @pytest.fixture

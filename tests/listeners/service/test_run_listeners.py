@@ -1,7 +1,6 @@
 """`run_listeners` on Trio, over both protocols."""
 
 import json
-import logging
 from collections import Counter
 from math import inf
 from unittest.mock import AsyncMock
@@ -10,7 +9,7 @@ import pytest
 import trio
 
 from tests.support.checkpoint_texts import without_id
-from tests.support.helpers import new_events
+from tests.support.helpers import new_events, warnings_in
 from tests.support.listening import Seen, listen, running
 from tests.support.read_models import SqliteModel
 from tests.support.service_user import ADMIN
@@ -51,10 +50,6 @@ class Mailer:
             self.finished.append(event.number)
 
 
-def warnings(caplog):
-    return [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
-
-
 async def group_of(conn, handle, **options):
     settings = PersistentSettings(start_from=START, message_timeout=600)
     await conn.create_persistent("people", "mail", settings, credentials=ADMIN)
@@ -85,7 +80,7 @@ async def test_a_series_of_deploys_repeats_no_event(conn, options, caplog):
         deploys += 1
         assert sorted(mailer.sent) == sorted(mailer.finished) == list(range(len(mailer.sent)))
         assert without_id(await store.load("people")) == f"{len(mailer.sent) - 1}@people"
-    assert (deploys > 3, warnings(caplog)) == (True, [])
+    assert (deploys > 3, warnings_in(caplog)) == (True, [])
 
 
 async def test_a_group_acks_what_it_has_begun(conn):
@@ -138,7 +133,7 @@ async def test_after_the_grace_period_it_cancels_and_counts_the_repeats(conn, ca
         await trio.sleep(1)
         began = trio.current_time()
     assert trio.current_time() - began == pytest.approx(3)
-    assert warnings(caplog) == [
+    assert warnings_in(caplog) == [
         f"listener 'people' has not finished within 3 s, and is cancelled; events that may be repeated: {count}"
     ]
 
@@ -155,7 +150,7 @@ async def test_a_retry_that_other_keys_have_overtaken_is_reported(conn, seen, ca
     seen.errors[0] = [KeyError()] * 100
     async with run_listeners(listen(conn, seen, concurrency=2, on_error=Retry(100))):
         await seen.wait_for(5)
-    assert warnings(caplog)[-1].endswith("was being retried; events that may be repeated: 6")
+    assert warnings_in(caplog)[-1].endswith("was being retried; events that may be repeated: 6")
 
 
 async def test_a_hundred_listeners_share_one_grace_period(conn):
@@ -352,7 +347,7 @@ async def test_a_failure_to_publish_is_logged_and_affects_no_listener(conn, seen
     async with run_listeners(listener := listen(conn, seen, checkpoints=SqliteCheckpoints(path))) as listeners:
         await trio.sleep(25)
         await listener.reached(await conn.append("people", new_events(1)))
-        assert (listeners.is_ready, listener.status.last_error, len(warnings(caplog))) == (True, None, 1)
+        assert (listeners.is_ready, listener.status.last_error, len(warnings_in(caplog))) == (True, None, 1)
         SqliteModel(path).query("DROP TABLE trio_extreme_replicas")
         await trio.sleep(11)
         assert len(SqliteModel(path).query(ROWS)) == 1
@@ -372,7 +367,7 @@ async def test_a_listener_names_the_projection_that_has_not_written_its_stream(c
     await conn.append("$ce-written", NewEvent("$>", b"0@written-1"))
     async with run_listeners(make(stream), make("$ce-written"), make("people")):
         await trio.sleep(300)
-    (warning,) = warnings(caplog)
+    (warning,) = warnings_in(caplog)
     assert (
         f"{stream!r}, which does not exist; if it should have events, enable the server's projection {projection}"
         in warning
@@ -413,7 +408,7 @@ async def test_a_handler_that_cannot_be_cancelled_is_reported(conn, caplog):
     await conn.append("orders", NewEvent("Placed"))
     async with run_listeners(listen(conn, handle, "orders"), grace=1):
         await trio.sleep(1)
-    assert "waits for its handler, which cannot be cancelled" in warnings(caplog)[-1]
+    assert "waits for its handler, which cannot be cancelled" in warnings_in(caplog)[-1]
 
 
 async def test_a_store_that_is_slow_at_the_end_is_not_taken_for_such_a_handler(conn, seen, caplog):
@@ -498,7 +493,7 @@ async def test_the_first_error_is_raised_and_a_later_one_is_logged(conn, caplog)
     with pytest.raises(KeyError):
         async with run_listeners(failing(KeyError, 1), failing(OSError, 2)) as listeners:
             await listeners.wait()
-    assert warnings(caplog) == ["listener 'OSError' also failed with OSError"]
+    assert warnings_in(caplog) == ["listener 'OSError' also failed with OSError"]
 
 
 @pytest.mark.parametrize(("own", "raised"), [(ValueError, KeyError), (SystemExit, SystemExit)])

@@ -13,15 +13,12 @@ from tests.support.read_models import PostgresModel, SqliteModel
 from trio_extreme import ALL, ANY, CheckpointError, Filter, NewEvent
 from trio_extreme.embedded.grpc import indexes, reading
 
+pytestmark = pytest.mark.versions("26.1")
+
 ORDERS = Filter.by_index("$idx-ce-order")
 PREFIX = Filter.by_stream("$idx-ce-order")
 
 both_spellings = pytest.mark.parametrize("orders", [ORDERS, PREFIX], ids=["by_index", "by_stream"])
-
-
-@pytest.fixture
-def version():
-    return "26.1"
 
 
 @pytest.fixture

@@ -6,10 +6,10 @@ import pytest
 import trio
 
 from tests.support.apis import each_api
-from tests.support.helpers import new_events
+from tests.support.helpers import new_events, problem_of
 from tests.support.indexes import connect, follow, open_with_tcp
 from tests.support.listening import Seen, listen, run_for
-from tests.support.restored_server import MISMATCH, problem_of
+from tests.support.restored_server import MISMATCH
 from tests.support.scavenged import before_reads
 from tests.support.service_user import open_service_cluster
 from trio_extreme import (

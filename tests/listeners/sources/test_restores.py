@@ -14,12 +14,12 @@ import trio
 from tests.sessions.steps import always_both_protocols
 from tests.support.apis import each_api
 from tests.support.database_clock import jumping_between_statements
-from tests.support.helpers import new_events
+from tests.support.helpers import new_events, problem_of
 from tests.support.indexes import connect
 from tests.support.listening import Seen, listen, running
 from tests.support.load_balancer import behind_load_balancer
 from tests.support.read_models import SETUP, PostgresModel, SqliteModel
-from tests.support.restored_server import MISMATCH, alarms, open_servers, problem_of
+from tests.support.restored_server import MISMATCH, alarms, open_servers
 from tests.support.scavenged import before_reads, record_reads, scavenge
 from tests.support.server import unique
 from trio_extreme import (

@@ -11,9 +11,10 @@ import trio
 
 from tests.support.bridge_apis import AIO, BLOCKING
 from tests.support.database_clock import jumping_between_statements
+from tests.support.helpers import problem_of
 from tests.support.listening import listen, run_for, running
 from tests.support.read_models import PostgresModel
-from tests.support.restored_server import open_servers, problem_of
+from tests.support.restored_server import open_servers
 from tests.support.service_user import SERVICE, open_service_cluster
 from trio_extreme import (
     ALL,

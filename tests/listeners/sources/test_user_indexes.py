@@ -4,10 +4,9 @@ import pytest
 import trio
 
 from tests.support.apis import each_api
-from tests.support.helpers import new_events
+from tests.support.helpers import new_events, problem_of
 from tests.support.indexes import UserIndex, connect, follow, read
 from tests.support.listening import listen
-from tests.support.restored_server import problem_of
 from trio_extreme import (
     ALL,
     BadRequest,
@@ -21,10 +20,7 @@ from trio_extreme import (
 from trio_extreme.embedded import run_inline
 from trio_extreme.testing import serve_event_store
 
-
-@pytest.fixture
-def version():
-    return "26.1"
+pytestmark = pytest.mark.versions("26.1")
 
 
 @pytest.fixture

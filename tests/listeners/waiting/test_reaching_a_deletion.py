@@ -6,10 +6,7 @@ import trio
 from tests.support.helpers import new_events
 from trio_extreme import ALL, ANY, Filter, InvalidArgument, Listener, MemoryCheckpoints
 
-
-@pytest.fixture(params=["4.1.1", "26.1"])
-def version(request):
-    return request.param
+pytestmark = pytest.mark.versions("4.1.1", "26.1")
 
 
 class SlowModel:

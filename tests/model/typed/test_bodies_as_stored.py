@@ -46,12 +46,9 @@ from trio_extreme import (
 from trio_extreme.model.typed import shapes
 from trio_extreme.testing import recorded
 
+pytestmark = pytest.mark.versions("22.10", "26.1")
+
 LONG = "1.123456789012345678901234567"
-
-
-@pytest.fixture(params=["22.10", "26.1"])
-def version(request):
-    return request.param
 
 
 def parse(cls, text):

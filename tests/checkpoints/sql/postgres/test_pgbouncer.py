@@ -6,22 +6,17 @@ import psycopg
 import pytest
 import trio
 
-from tests.sessions.steps import TCP
+from tests.checkpoints.real_clock import node
 from tests.support.helpers import new_events
 from tests.support.listening import listen, running
 from tests.support.pool_sessions import REFUSAL, sessions
 from tests.support.postgres import query
 from tests.support.read_models import PostgresModel
 from trio_extreme import CheckpointError, ListenerState, Skip
-from trio_extreme.embedded import open_node
+
+__all__ = ["node"]
 
 pytestmark = pytest.mark.postgres
-
-
-@pytest.fixture
-async def node():
-    async with open_node(port=None, version=TCP) as opened:
-        yield opened
 
 
 async def test_replicas_work_in_session_mode_and_leave_nothing_behind(conn, pgbouncer):

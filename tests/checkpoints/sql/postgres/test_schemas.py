@@ -2,23 +2,18 @@
 
 import pytest
 
-from tests.sessions.steps import TCP
+from tests.checkpoints.real_clock import node
 from tests.support.checkpoint_texts import without_id
 from tests.support.helpers import new_events
 from tests.support.listening import listen, running
 from tests.support.postgres import PASSWORD, query
 from tests.support.read_models import SETUP, PostgresModel, blocks_of
 from trio_extreme import START, CheckpointError, InvalidArgument, PostgresCheckpoints
-from trio_extreme.embedded import open_node
+
+__all__ = ["node"]
 
 needs_server = pytest.mark.postgres
 REFERS = "CREATE OR REPLACE VIEW progress AS SELECT * FROM trio_extreme_checkpoints"
-
-
-@pytest.fixture
-async def node():
-    async with open_node(port=None, version=TCP) as opened:
-        yield opened
 
 
 def with_path(dsn, path):

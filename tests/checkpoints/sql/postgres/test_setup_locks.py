@@ -12,6 +12,7 @@ import trio
 
 from tests.checkpoints.real_clock import node
 from tests.support.database_setups import connecting
+from tests.support.helpers import ignore
 from tests.support.listening import listen, running
 from tests.support.postgres import query
 from tests.support.read_models import SETUP, until
@@ -22,13 +23,10 @@ from trio_extreme.checkpoints.sql.postgres.setup_retries import _Retries
 __all__ = ["node"]
 
 pytestmark = pytest.mark.postgres
+
 in_thread = trio.to_thread.run_sync
 ALTER = "ALTER TABLE seen ADD COLUMN IF NOT EXISTS note TEXT"
 WAITING = "SELECT FROM pg_locks WHERE NOT granted AND locktype = 'relation'"
-
-
-async def ignore(event, db):
-    pass
 
 
 @pytest.fixture

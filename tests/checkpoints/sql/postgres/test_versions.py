@@ -1,6 +1,5 @@
 """`PostgresCheckpoints(version=…)`: what the store creates, what its connections see, and what it warns about."""
 
-import logging
 import pickle
 from concurrent.futures import ThreadPoolExecutor
 
@@ -8,6 +7,7 @@ import psycopg
 import pytest
 
 from tests.support.bridge_apis import wait_until
+from tests.support.helpers import warnings_in
 from tests.support.versions import SETUP, add_role, catch_up, shop
 from trio_extreme import DeadLetter, InvalidArgument, PostgresCheckpoints, ReadModelVersion, blocking
 from trio_extreme.testing.blocking import open_scratch_db
@@ -17,10 +17,6 @@ __all__ = ["add_role", "shop"]
 pytestmark = pytest.mark.postgres
 
 each_shape = pytest.mark.parametrize("options", [{}, {"batch": 500}, {"partitions": 2}], ids=str)
-
-
-def warnings_in(caplog):
-    return [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
 
 
 @pytest.mark.parametrize("event_store_options", [{"version": "22.10"}, {"version": "26.1"}], ids=["tcp", "grpc"])

@@ -7,8 +7,10 @@ import pytest
 import trio
 
 from tests.support.administering import PROTOCOLS, admin_of
-from trio_extreme import NewEvent, ProjectionFaulted, ProtocolError, open_admin
-from trio_extreme.embedded import open_node
+from tests.support.helpers import warnings_in
+from trio_extreme import NewEvent, ProjectionFaulted, ProtocolError
+
+pytestmark = [pytest.mark.versions("26.1"), pytest.mark.node_options(projections=True)]
 
 PRICES = [({"price": 400}, {"by": "ana"}), ({}, None), ({"price": 1}, None)]
 RAW_MEMBERS = {"streamId", "sequenceNumber", "eventType", "eventId", "isJson", "created", "partition", "category"}
@@ -21,23 +23,6 @@ def on(code, init="{n: 0}", source="fromStream('in')"):
 
 def prices(count=3):
     return [NewEvent.json("E", data, metadata) for data, metadata in PRICES[:count]]
-
-
-@pytest.fixture
-def version():
-    return "26.1"
-
-
-@pytest.fixture
-async def node(autojump_clock, version):
-    async with open_node(port=None, version=version, projections=True) as node:
-        yield node
-
-
-@pytest.fixture
-async def admin(node):
-    async with open_admin(node.settings, connect=node.connect) as admin:
-        yield admin
 
 
 @pytest.fixture
@@ -58,10 +43,6 @@ async def emitted(conn):
     return [event async for event in conn.read_stream("out", resolve_links=False)]
 
 
-def warnings(caplog):
-    return [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
-
-
 # --- $any
 
 
@@ -71,11 +52,11 @@ async def test_any_does_not_go_with_handlers_of_types(run, caplog):
     events = [NewEvent.json(name, {}) for name in "EFE"]
     init, typed, other = "$init: () => ({e: 0, other: 0})", "E: s => { s.e++ }", "$any: s => { s.other++ }"
     assert await run(f"fromStream('in').when({{{other}, {init}, $created() {{}}}})", events) == {"e": 0, "other": 3}
-    assert not warnings(caplog)
+    assert not warnings_in(caplog)
     for handlers in (f"{other}, {typed}", f"G() {{}}, {other}, {typed}"):
         assert await run(f"fromStream('in').when({{{init}, {handlers}}})") == {"e": 2, "other": 0}
-    assert "projection 'p': servers never call $any" in warnings(caplog)[0]
-    assert "event.eventType" in warnings(caplog)[0]
+    assert "projection 'p': servers never call $any" in warnings_in(caplog)[0]
+    assert "event.eventType" in warnings_in(caplog)[0]
     with pytest.raises(ProjectionFaulted, match=r"Both AllEvents and specific event filters.*use \$any as the only"):
         await run(f"fromStream('in').when({{{init}, {typed}, {other}}})")
 
@@ -130,9 +111,9 @@ async def test_a_value_is_written_alike_wherever_it_goes(run, admin, conn, caplo
     assert await admin.projection_result("p") == [written]
     last = (await emitted(conn))[-1]
     assert last.json()["v"] == json.loads(last.metadata)["v"] == written
-    places = [line.split()[2] for line in warnings(caplog) if remedy and remedy in line]
+    places = [line.split()[2] for line in warnings_in(caplog) if remedy and remedy in line]
     assert places == (["body.v", "metadata.v", "state.v", "result.0"] if remedy else [])
-    assert len(warnings(caplog)) == len(places)
+    assert len(warnings_in(caplog)) == len(places)
 
 
 @pytest.mark.parametrize("version", ["4.1.1"])
@@ -140,7 +121,7 @@ async def test_older_servers_write_values_with_stringify(run, conn, caplog):
     state = await run(on("s.at = new Date(0); emit('out', 'E', {x: NaN})", "{}"), prices(1))
     assert state == {"at": "1970-01-01T00:00:00.000Z"}
     assert (await emitted(conn))[0].json() == {"x": None}
-    assert "servers from 22.10 leave out" in warnings(caplog)[0]
+    assert "servers from 22.10 leave out" in warnings_in(caplog)[0]
 
 
 async def test_a_whole_event_keeps_its_body_and_metadata(run, conn, caplog):
@@ -153,7 +134,7 @@ async def test_a_whole_event_keeps_its_body_and_metadata(run, conn, caplog):
     assert first.json() == state["first"]
     assert first.json()["data"] == json.loads(first.metadata)["body"] == {"price": 400}
     assert set(binary.json()) == RAW_MEMBERS | {"metadata", "linkMetadata"}
-    assert not warnings(caplog)
+    assert not warnings_in(caplog)
 
 
 def nested(depth):
@@ -166,7 +147,7 @@ def nested(depth):
 async def test_a_deep_state_is_answered(run, admin, caplog, depth):
     expected = json.loads('{"v":' * depth + "1" + "}" * depth)
     assert await run(nested(depth), prices(1)) == await admin.projection_result("p") == expected
-    assert ["flatten it" in line for line in warnings(caplog)] == [True] * (depth > 64)
+    assert ["flatten it" in line for line in warnings_in(caplog)] == [True] * (depth > 64)
 
 
 async def test_the_limits_of_depth_are_named(run, node):
