@@ -289,9 +289,9 @@ async def test_an_entry_that_is_gone_is_not_looked_at_after_a_start(bank, monkey
     await bank.write("a", rounds=1)
     await bad_deploy(bank)
     bank.query(f"UPDATE {TABLE} SET is_gone = 1")  # noqa: S608 - constants
-    monkeypatch.setattr(DeadLetterTable, "head", head := AsyncMock(return_value=None))
+    monkeypatch.setattr(DeadLetterTable, "front", front := AsyncMock(return_value=[]))
     await run_for(bank.listener(), 3)
-    assert head.call_count == 0
+    assert front.call_count == 0
 
 
 async def test_only_the_success_of_an_entry_that_has_failed_is_logged(bank, caplog):

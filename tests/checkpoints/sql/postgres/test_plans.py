@@ -160,7 +160,7 @@ async def use_every_statement(table):
     await table.summary()
     await table.key_versions()
     await table.rows(1, 16)
-    await table.head(1)
+    await table.front(1)
     assert await table.request_retry(None) == []
     assert await table.request_retry(1) == []
     await table.repeat_request(first._replace(checkpoint=0))
