@@ -9,9 +9,9 @@ Rule 3: after any other end, the patch continues from its last event, so the han
 Rule 4: each server must have the log of the checkpoint, or the handler would get events that the listener never had.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import trio
 
@@ -20,6 +20,7 @@ from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.failures.retry_logging import Outage
 from trio_extreme.listeners.handlers import STOP
 from trio_extreme.listeners.sources.source import Source, checkpoint_before
+from trio_extreme.listeners.waiting.stalls import describe
 from trio_extreme.model.events import Event
 from trio_extreme.model.notices import CaughtUp, Checkpoint, Notice, StreamMissing
 from trio_extreme.model.values import START, Position
@@ -32,21 +33,27 @@ _POLL_INTERVAL = 0.1
 
 
 class PatchEvents:
-    """The events of one patch, from `first` up to the furthest checkpoint that is `stored`."""
+    """The events of one patch, from `first` up to the furthest checkpoint that is `stored`.
+
+    `handle` gets single events, or with `batch` lists of up to that many.
+    """
 
     def __init__(
         self,
         source: Source,
         who: str,
-        handle: Callable[[Event], Awaitable[object]],
+        handle: Callable[[Any], Awaitable[object]],
         first: int | Position,
         stored: Known,
+        *,
+        batch: int | None = None,
     ) -> None:
         #: Describes the patch's current wait in log messages.
         self.awaited = "the server to send the first events of its patch"
         self._source = source
         self._who = who
         self._handle = handle
+        self._batch = batch
         self._first = START if first == 0 else first
         self._last: Any = max(stored.checkpoints)
         self._event_ref = stored.event_ref
@@ -97,24 +104,30 @@ class PatchEvents:
         after = self._done
         async with self._source.subscribe(after=after, start=self._first if after is None else START) as events:
             events._use_check(self._source.new_check(self._who, Known((), self._event_ref)))
-            async for item in events.with_notices():
-                if isinstance(item, StreamMissing):
+            while not self._is_complete:
+                items = await events.next_list_with_notices() if self._batch else [await events.next_with_notices()]
+                if isinstance(items[0], StreamMissing):
                     return self._done != after
-                if isinstance(item, Checkpoint):
-                    self._advance(item.position)
-                elif not isinstance(item, Notice):
-                    await self._take(item)
-                if self._is_complete or isinstance(item, CaughtUp):
+                if isinstance(items[0], CaughtUp):
                     break
+                if isinstance(items[0], Checkpoint):
+                    self._advance(items[0].position)
+                elif not isinstance(items[0], Notice):
+                    await self._take(cast("Sequence[Event]", items))
         return True
 
-    async def _take(self, event: Event) -> None:
-        self._advance(event.checkpoint)
-        if event.checkpoint <= self._last:
-            self.awaited = f"the handler of its patch, at {event!r}"
-            if await self._handle(event) is STOP:
+    async def _take(self, events: Sequence[Event]) -> None:
+        self._advance(events[-1].checkpoint)
+        wanted = [event for event in events if event.checkpoint <= self._last]
+        size = self._batch or 1
+        for start in range(0, len(wanted), size):
+            part = wanted[start : start + size]
+            given = part if self._batch else part[0]
+            self.awaited = f"the handler of its patch, at {describe(given)}"
+            if await self._handle(given) is STOP:
                 self._is_complete = True
-            self.awaited = f"the server to send the events of its patch after {event!r}"
+                return
+            self.awaited = f"the server to send the events of its patch after {part[-1]!r}"
 
     def _advance(self, checkpoint: int | Position) -> None:
         self._done = checkpoint
