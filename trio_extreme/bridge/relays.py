@@ -21,7 +21,7 @@ from typing import Any, cast
 import trio
 
 from trio_extreme.bridge.calls import Call, current_call
-from trio_extreme.bridge.visits import UserFunction, call_in_turn, current_visit
+from trio_extreme.bridge.handler_calls import UserFunction, call_in_turn, current_handler_run
 from trio_extreme.checkpoints.base import Checkpoints, is_uninstantiated
 from trio_extreme.checkpoints.drivers.framework import FrameworkTransaction, Hook, Tolerated
 from trio_extreme.checkpoints.sql.session import CLEANUP_TIME
@@ -68,11 +68,11 @@ class Relay(UserFunction):
     def __call__(self, *args: Any) -> Awaitable[Any]:
         if args and isinstance(transaction := args[-1], FrameworkTransaction):
             # In a batch, this runs where the caller is already.
-            if not transaction.is_visited:
-                return transaction.visit(partial(self, *args))
+            if not transaction.is_in_caller:
+                return transaction.run_in_caller(partial(self, *args))
             context = copy_context()
             return run_in(context, partial(self._call_with_db, transaction, context, args[:-1]))
-        if current_visit.get() is not None:
+        if current_handler_run.get() is not None:
             return call_in_turn([(self, args[0])], *args[1:])
         call = current_call.get()
         function = partial(self._call, call.result_of, args)
@@ -122,7 +122,7 @@ class RelayedHandlers(Handlers):
         self._relays: dict[int, Relay] = {}
         self._is_plain = not has_own_call(handlers)
         if self._is_plain:
-            # The events of these types can be decoded before a visit.
+            # The events of these types can be decoded before the thread switch.
             self._by_type = handlers._by_type  # noqa: SLF001 - the same class
 
     def __repr__(self) -> str:
@@ -168,10 +168,10 @@ class _CombinedRelays(CombinedHandlers):
         """Call the functions of an event with one switch to the caller's thread."""
         call_each = partial(super()._call_each, calls, event, *more)
         relays = [callee for callee, _ in calls if isinstance(callee, Relay)]
-        # A wrapper of the library, as for tracing, expects Trio's thread. A framework's store has its own visits.
+        # A wrapper of the library, as for tracing, expects Trio's thread. A framework's store switches by itself.
         can_share = len(relays) == len(calls) > 1 and not (more and isinstance(more[-1], FrameworkTransaction))
-        if can_share and current_visit.get() is None:
-            return await current_call.get().visit_handlers(call_each, is_concurrent=relays[0].is_concurrent)
+        if can_share and current_handler_run.get() is None:
+            return await current_call.get().run_handlers(call_each, is_concurrent=relays[0].is_concurrent)
         return await call_each()
 
     def _call_isolated(self, function: Callable[..., Awaitable[object]], *args: object) -> Awaitable[object]:

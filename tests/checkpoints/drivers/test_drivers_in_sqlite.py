@@ -98,16 +98,16 @@ def test_an_event_that_cannot_be_decoded_fails_in_its_turn(driver, settings, con
 
 @pytest.mark.parametrize("driver", [SYNC], ids=["pysqlite"])
 def test_a_batch_changes_threads_once(driver, start, conn, model, monkeypatch):
-    def visit(call, function, **options):
-        visits.append(function)
+    def run_in_caller(call, function, **options):
+        switches.append(function)
         return original(call, function, **options)
 
-    visits, original = [], Call.visit
-    monkeypatch.setattr(Call, "visit", visit)
+    switches, original = [], Call.run_in_caller
+    monkeypatch.setattr(Call, "run_in_caller", run_in_caller)
     conn.append("people", new_events(20))
     start(batch=500).until_at(19)
     # The first event arrives alone.
-    assert (model.rows(), len(visits)) == (list(range(20)), 2)
+    assert (model.rows(), len(switches)) == (list(range(20)), 2)
 
 
 @pytest.mark.parametrize("driver", [SYNC], ids=["pysqlite"])

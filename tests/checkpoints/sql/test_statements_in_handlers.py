@@ -1,4 +1,4 @@
-"""Under `aio` and `blocking`, a batch needs one visit to the caller's thread, and statements run there if they can."""
+"""Under `aio` and `blocking`, a batch needs one switch to the caller's thread, and statements run there if they can."""
 
 import asyncio
 import threading
@@ -71,19 +71,19 @@ async def test_sqlite_stays_out_of_the_main_thread_and_uses_a_given_run_sync(sho
 
 
 @in_shops(FACES)
-async def test_a_batch_needs_one_visit(shop, monkeypatch):
-    async def count_visit(callback):
-        visits.append(callback)
+async def test_a_batch_needs_one_thread_switch(shop, monkeypatch):
+    async def count_switch(callback):
+        switches.append(callback)
         return await wait(callback)
 
     async def handle(event, db):
         db.defer(shop.insert, [event.number])
 
-    visits = []
+    switches = []
     wait = Callback.wait
-    monkeypatch.setattr(Callback, "wait", count_visit)
+    monkeypatch.setattr(Callback, "wait", count_switch)
     await shop.handle_all(20, handle, batch=500)
-    assert (shop.model.rows(), len(visits)) == (list(range(20)), 1)
+    assert (shop.model.rows(), len(switches)) == (list(range(20)), 1)
 
 
 @in_shops(["aio"], ["sqlite"])
@@ -203,7 +203,7 @@ async def test_a_function_that_a_handler_registers_gets_the_rest_of_the_batch(sh
 
 
 @in_shops(["aio"], ["sqlite"])
-async def test_a_batch_without_functions_needs_no_visit(shop, monkeypatch):
+async def test_a_batch_without_functions_needs_no_thread_switch(shop, monkeypatch):
     monkeypatch.delattr(Callback, "wait")
     written = shop.append(3)
     async with shop.running(shop.face.module.Handlers(), batch=500) as listener:

@@ -1,8 +1,8 @@
 """Gives a store access to the program that calls through `aio` or `blocking`.
 
 The library runs in Trio's background thread, but the user's code must run in the task or thread that made the call. A
-*visit* is one switch to that task or thread: a function of the library runs there, while a Trio task waits for it. The
-switch is expensive, so one visit usually calls the handlers of many events.
+callback is a function of the library that runs there, while a Trio task waits for it. The thread switch is expensive,
+so one callback usually calls the handlers of many events.
 """
 
 from collections.abc import Awaitable, Callable, Iterable
@@ -31,25 +31,25 @@ class Caller(Protocol):
         """The calls such as `stop` that have returned, but that Trio's thread has yet to carry out."""
         ...
 
-    def visit(self, function: Callable[[], Awaitable[Any]], *, is_concurrent: bool = False) -> Awaitable[Any]:
+    def run_in_caller(self, function: Callable[[], Awaitable[Any]], *, is_concurrent: bool = False) -> Awaitable[Any]:
         """Await a function where the caller is. If it is concurrent, blocking code runs it in a worker thread."""
         ...
 
-    def visit_handlers(self, function: Callable[[], Awaitable[Any]], *, is_concurrent: bool = False) -> Awaitable[Any]:
-        """Like `visit`, but the function can call a listener's handler, which then runs there without a detour."""
+    def run_handlers(self, function: Callable[[], Awaitable[Any]], *, is_concurrent: bool = False) -> Awaitable[Any]:
+        """Like `run_in_caller`, but the function can call a listener's handler, which then needs no thread switch."""
         ...
 
     def call_in_turn(self, calls: Iterable[tuple[Any, Any]], db: Any) -> Awaitable[Any]:
-        """Inside `visit_handlers`, call each function with its event and `db`, until one returns STOP."""
+        """Inside `run_handlers`, call each function with its event and `db`, until one returns STOP."""
         ...
 
     async def is_cancelled(self) -> bool:
-        """Inside a visit, return whether the caller was interrupted. A cancelled scope raises its exception instead."""
+        """Inside a callback, return whether the caller was interrupted. A cancelled scope raises instead."""
         ...
 
     @property
     def borrower(self) -> Borrower:
-        """The task or thread of a visit, as the borrower of a database connection."""
+        """The caller's task or thread, as the borrower of a database connection."""
         ...
 
 

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from trio_extreme.listeners.delivery import BatchFailure, commit_in_parts, is_of_event
-from trio_extreme.listeners.dispatch.caller_thread_transactions import InVisits
+from trio_extreme.listeners.dispatch.caller_thread_transactions import InCallerThread
 from trio_extreme.listeners.handlers import STOP, Handler, Handlers
 from trio_extreme.model.events import Event
 
@@ -20,7 +20,7 @@ async def patch_batch(transact: Transact, handle: Handler, batch: list[Event]) -
     """Pass each event to the handler. Return STOP if the handler does."""
 
     async def try_together(part: list[Event]) -> BatchFailure | None:
-        in_turn = InVisits(handle, handle if isinstance(handle, Handlers) else None)
+        in_turn = InCallerThread(handle, handle if isinstance(handle, Handlers) else None)
         try:
             if await transact(in_turn, part) is not STOP:
                 return None

@@ -1,4 +1,4 @@
-"""A listener on SQLite handles many events in one visit to the caller, and each still has its own transaction."""
+"""A listener on SQLite handles many events in one thread switch, and each still has its own transaction."""
 
 import asyncio
 import logging
@@ -75,10 +75,10 @@ def changes(monkeypatch):
         monkeypatch.setattr(owner, name, lambda *args: (found.append(kind), original(*args))[1])
 
     found = []
-    count(Callback, "wait", "visit")
+    count(Callback, "wait", "callback")
     count(StatementThread, "run", "statement")
     count(trio.to_thread, "run_sync", "worker")
-    # On a slow machine, the end of a turn would add a visit.
+    # On a slow machine, the end of a turn would add a callback.
     monkeypatch.setattr(sqlite, "TURN", 60)
     return found
 
@@ -100,7 +100,7 @@ async def test_a_backlog_needs_no_detour_to_the_connections_thread(face, shop, c
     await shop.run(handle)
     assert (shop.stored(), shop.listener.status.handled) == (first(COUNT - 1), COUNT - 1)
     assert changes.count("statement") <= (COUNT - 2) * (1 if defers else 2)
-    assert changes.count("visit") + changes.count("worker") <= 5
+    assert changes.count("callback") + changes.count("worker") <= 5
 
 
 @pytest.mark.parametrize("face", [BLOCKING], ids=["blocking"])
@@ -322,10 +322,10 @@ async def test_other_listeners_of_the_file_get_their_turn(face, shop, changes, m
     async def handle(event, db):
         db.defer(INSERT, [event.number])
 
-    # Between two visits, the session gives way.
+    # Between two runs of handlers, the session gives way.
     monkeypatch.setattr(sqlite, "TURN", 0)
     await shop.catch_up(handle)
-    assert (shop.stored(), changes.count("visit")) == (first(COUNT), COUNT)
+    assert (shop.stored(), changes.count("callback")) == (first(COUNT), COUNT)
 
 
 @in_face

@@ -1,7 +1,7 @@
-"""Calls a user's handlers during a visit, in which the library's code already runs in the user's task or thread.
+"""Calls a user's handlers from a callback, in which the library's code already runs in the user's task or thread.
 
-`InVisits` passes all calls of a batch to `call_in_turn`. A relay that other code calls during a visit passes its one
-call. The loop runs for every event and read model, so it makes as few calls of its own as possible.
+`InCallerThread` passes all calls of a batch to `call_in_turn`. A relay that is called during a run of handlers passes
+its one call. The loop runs for every event and read model, so it makes as few calls of its own as possible.
 
 Rule 1: each call of a user's function gets its own `db`, and its own copy of the context variables.
 Rule 2: after a function has swallowed a cancellation, no further function is called.
@@ -19,7 +19,7 @@ from trio_extreme.net.contexts import resume_in, run_in
 from trio_extreme.reading.readers import TURN
 
 
-class Visit(Protocol):
+class HandlerCallback(Protocol):
     """The members of a `Callback` that this module uses."""
 
     call: Any
@@ -29,8 +29,8 @@ class Visit(Protocol):
     async def notice_swallowed_cancellation(self) -> None: ...
 
 
-current_visit: ContextVar[Visit | None] = ContextVar("current_visit", default=None)
-"""The callback of `Call.visit_handlers` in which the library's own code runs."""
+current_handler_run: ContextVar[HandlerCallback | None] = ContextVar("current_handler_run", default=None)
+"""The callback of `Call.run_handlers` in which the library's own code runs."""
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -52,12 +52,12 @@ class UserFunction:
 
 async def call_in_turn(calls: Iterable[tuple[Any, Any]], db: Any = None) -> Any:  # noqa: C901, PLR0912 - for speed
     """Call each function with its event, and with `db` if there is one. Return the last result, which may be STOP."""
-    visit = current_visit.get()
-    assert visit is not None
-    call = visit.call
+    callback = current_handler_run.get()
+    assert callback is not None
+    call = callback.call
     is_blocking = call.loop is None
     variables = copy_context()
-    variables.run(current_visit.set, None)
+    variables.run(current_handler_run.set, None)
     own_db = None
     result = None
     for callee, event in calls:
@@ -68,8 +68,8 @@ async def call_in_turn(calls: Iterable[tuple[Any, Any]], db: Any = None) -> Any:
             continue
         if is_blocking:
             await call.checkpoint()
-        elif now() >= visit.turn_ends:
-            await _end_turn(visit)
+        elif now() >= callback.turn_ends:
+            await _end_turn(callback)
         if db is not None:
             own_db = callee.convert(db) if own_db is None else own_db._for_next_call()  # noqa: SLF001 - not for users
         args = (event,) if db is None else (event, own_db)
@@ -90,16 +90,16 @@ async def call_in_turn(calls: Iterable[tuple[Any, Any]], db: Any = None) -> Any:
         elif not is_blocking or result is not None:
             result = await run_in(context, call.result_of, callee.function, result, callee.argument)
         if call.is_being_cancelled:
-            await visit.notice_swallowed_cancellation()
-        if visit.is_interrupted:
+            await callback.notice_swallowed_cancellation()
+        if callback.is_interrupted:
             raise call.cancellation()
         if result is STOP:
             break
     return result
 
 
-async def _end_turn(visit: Visit) -> None:
+async def _end_turn(callback: HandlerCallback) -> None:
     """Let the other tasks of asyncio's loop run, which handlers that do not wait never do."""
-    if visit.turn_ends:
-        await visit.call.checkpoint()
-    visit.turn_ends = now() + TURN
+    if callback.turn_ends:
+        await callback.call.checkpoint()
+    callback.turn_ends = now() + TURN

@@ -1,4 +1,4 @@
-"""Without `batch`, a listener with `MemoryCheckpoints` handles a list in one visit to the caller."""
+"""Without `batch`, a listener with `MemoryCheckpoints` handles a list in one thread switch."""
 
 import threading
 
@@ -8,20 +8,20 @@ from trio_extreme.bridge.calls import Callback
 
 
 @in_face
-async def test_a_backlog_needs_few_visits_and_repeats_only_the_event_that_fails(face, settings, monkeypatch):
+async def test_a_backlog_needs_few_switches_and_repeats_only_the_event_that_fails(face, settings, monkeypatch):
     async def handle(event):
         calls.append(event.number)
         if event.number == 50:
             raise KeyError
         return STOP if event.number == 90 else None
 
-    calls, visits, store, original = [], [], MemoryCheckpoints(), Callback.wait
-    monkeypatch.setattr(Callback, "wait", lambda callback: visits.append(callback) or original(callback))
+    calls, switches, store, original = [], [], MemoryCheckpoints(), Callback.wait
+    monkeypatch.setattr(Callback, "wait", lambda callback: switches.append(callback) or original(callback))
     write(settings, 100)
     async with opened(face, settings) as conn:
         options = {"checkpoints": store, "on_error": Retry(1, 0, then=Skip())}
         await face.do(face.module.Listener(conn, "people", face.function(handle), **options).run())
-    assert (calls, handled_by(store._texts["people"]), len(visits) <= 6) == (sorted([*range(91), 50]), 90, True)
+    assert (calls, handled_by(store._texts["people"]), len(switches) <= 6) == (sorted([*range(91), 50]), 90, True)
 
 
 @in_face

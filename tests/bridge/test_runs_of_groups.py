@@ -1,4 +1,4 @@
-"""Under asyncio and in blocking code, a `GroupListener` handles a list of events in one visit."""
+"""Under asyncio and in blocking code, a `GroupListener` handles a list of events in one thread switch."""
 
 import asyncio
 import threading
