@@ -73,7 +73,8 @@ async def _run(api: ModuleType, layout: str, url: str, dsn: str) -> None:
 
 
 if __name__ == "__main__":
-    if sys.argv[1] == "asyncio":
-        asyncio.run(_run(aio, *sys.argv[2:]))
+    api_name, layout, url, dsn = sys.argv[1:]
+    if api_name == "asyncio":
+        asyncio.run(_run(aio, layout, url, dsn))
     else:
-        trio.run(_run, trio_extreme, *sys.argv[2:])
+        trio.run(_run, trio_extreme, layout, url, dsn)
