@@ -4,7 +4,7 @@ from contextvars import ContextVar
 
 import pytest
 
-from tests.support.bridge_apis import in_face, opened, running, until, write
+from tests.support.bridge_apis import in_face, opened, until, write
 from trio_extreme import STOP
 from trio_extreme.bridge.calls import Callback
 
