@@ -127,9 +127,8 @@ async def until_one_is_free(
     store: Checkpoints, session: PostgresSession, waits: Waits, get_keys: Callable[[], Collection[int]]
 ) -> None:
     """Wait until one of some advisory locks may be free. Their keys can change meanwhile."""
-    await _poll_locks(
-        _OfLocks(session, get_keys, lambda held: any(key not in held for key in get_keys())), store, waits
-    )
+    own = _OfLocks(session, get_keys, lambda held: any(key not in held for key in get_keys()))
+    await _poll_locks(own, store, waits)
 
 
 async def _poll_locks(own: _OfLocks, store: Checkpoints, waits: Waits) -> None:
