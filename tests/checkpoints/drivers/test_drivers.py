@@ -510,10 +510,22 @@ def test_a_pool_that_shares_sessions_is_refused(driver, start, shop, pgbouncer, 
 
 @each_driver()
 def test_a_pool_in_session_mode_works(driver, start, shop, pgbouncer):
-    replica = start(store=driver.store(pgbouncer("session")))
+    address = pgbouncer("session")
+    stores = driver.store(address), driver.store(address)
+    actives = [start(store=stores[0], name=name, standby=True) for name in "ab"]
     shop.append(10)
-    replica.until_at(9)
-    replica.stop()
+    for replica in actives:
+        replica.until_at(9)
+    # These share their polls for the locks and the checkpoints.
+    standbys = [start(store=stores[1], name=name, standby=True) for name in "ab"]
+    standbys[1].until_in(WAITING)
+    actives[0].stop()
+    shop.append(1)
+    standbys[0].until_at(10)
+    standbys[1].until(lambda: (standbys[1].status.place, standbys[1].status.state) == (10, WAITING))
+    for replica in actives + standbys:
+        replica.stop()
+    assert sorted(shop.rows()) == sorted([*range(11)] * 2)
     wait_until(lambda: not shop.query(LOCKS))
 
 
