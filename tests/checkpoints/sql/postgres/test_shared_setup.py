@@ -14,6 +14,7 @@ pytestmark = pytest.mark.postgres
 
 SETUP = "CREATE TABLE IF NOT EXISTS runs (n int); INSERT INTO runs VALUES (1)"
 NAMES = ["a", "b", "c", "d", "e"]
+"""The first or the last usually connects first, so the tests single out the one in the middle."""
 
 
 class Requests(Relay):
@@ -106,7 +107,7 @@ async def test_each_listener_finds_its_checkpoint_on_the_path_of_configure(dsn):
 
 async def test_a_rollback_of_any_listener_runs_setup_again(dsn):
     assert await start(dsn, names=["other"]) == 1
-    assert await start(dsn, f"{SETUP};", ["e"]) == 2
+    assert await start(dsn, f"{SETUP};", ["c"]) == 2
     assert [await start(dsn), await start(dsn)] == [3, 3]
 
 
@@ -116,7 +117,7 @@ async def test_the_start_of_each_listener_is_recorded(dsn, has_run):
     if has_run:
         await start(dsn, f"{SETUP};", ["other"])
     assert await start(dsn, f"{SETUP};") == 2
-    assert await start(dsn, names=["e"]) == 3
+    assert await start(dsn, names=["c"]) == 3
 
 
 async def test_any_listener_without_a_checkpoint_gets_the_seed_rows(dsn):
@@ -124,7 +125,7 @@ async def test_any_listener_without_a_checkpoint_gets_the_seed_rows(dsn):
     query(dsn, "INSERT INTO trio_extreme_checkpoints SELECT unnest(%s::text[]), '0'", [NAMES])
     query(dsn, "TRUNCATE runs")
     assert await start(dsn) == 0
-    query(dsn, "DELETE FROM trio_extreme_checkpoints WHERE name = 'e'")
+    query(dsn, "DELETE FROM trio_extreme_checkpoints WHERE name = 'c'")
     assert await start(dsn) == 1
 
 
@@ -167,7 +168,7 @@ async def test_each_listener_of_a_version_without_tables_is_checked(dsn):
             return "same tables again" in str(error)
 
     await start(dsn)
-    query(dsn, "INSERT INTO trio_extreme_checkpoints VALUES ('e', '0')")
+    query(dsn, "INSERT INTO trio_extreme_checkpoints VALUES ('c', '0')")
     setup = "CREATE TABLE IF NOT EXISTS public.runs (n int)"
     store = PostgresCheckpoints(dsn, setup=setup, version=ReadModelVersion("sales", "1"))
-    assert await together(load) == dict.fromkeys(NAMES) | {"e": True}
+    assert await together(load) == dict.fromkeys(NAMES) | {"c": True}
