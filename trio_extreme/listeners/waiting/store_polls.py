@@ -80,10 +80,6 @@ class StorePolls:
     async def load(self, known: str | None) -> Change:
         """Ask for this listener's checkpoint at once."""
         with self._waits.of(LOADING):
-            if self._session is not None and known is not None:
-                texts = await self._session.load_unless_busy([self._name])
-                if texts:
-                    return Change(known, texts[self._name])
             return Change(known, await self._store.load(self._name))
 
     async def until_checkpoint_may_differ(
