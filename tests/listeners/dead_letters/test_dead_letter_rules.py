@@ -460,7 +460,7 @@ def parts():
     run = MagicMock(stop_signal=Mock(is_set=False, sleep=trio.sleep))
     run.progress.checkpoint = 0
     parts = SimpleNamespace(run=run, monitor=Mock(poll_at=inf, is_full=True), source=Mock())
-    options = {"handle": None, "takes_lists": False, "drains_busy_keys": True, "errors": None}
+    options = {"handle": None, "takes_lists": False, "errors": None}
     parts.queues = queues.KeyQueues(run, parts.monitor, parts.source, Mock(), **options)
     return parts
 

@@ -277,7 +277,7 @@ async def test_an_unreachable_leader_is_asked_again(scene, seen, source, obstacl
     assert "secret" not in caplog.text
 
 
-async def test_closing_the_connection_ends_the_visit(scene, seen, caplog):
+async def test_closing_the_connection_ends_the_connection_to_the_leader(scene, seen, caplog):
     async def catch_up(listener):
         with pytest.raises(ConnectionClosed):
             await listener.catch_up()
