@@ -1,18 +1,16 @@
-"""Listeners with 16 partitions beside one without, and the memory while one is stuck. `benchmarks.postgres` calls it.
+"""Listeners with 16 partitions beside one without. `benchmarks.postgres` calls it.
 
 Each event is counted in one of 1,000 rows, whose number is its key. The clock starts when all connections are open.
 A figure is the median of the ratios within the rounds. As a program, this is the relay that delays the database.
 """
 
-import re
 import socket
 import sys
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from itertools import count
-from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
@@ -126,51 +124,6 @@ def compare(dsn: str, cases: Sequence[Case], rounds: int) -> list[str]:
             ratio = f"{median(ratios):.1f} ({min(ratios):.1f} to {max(ratios):.1f})"
             rows.append(f"| {case.title} | {one:,.0f} | {many:,.0f} | {ratio} |")
     return rows
-
-
-async def _listen_while_stuck(dsn: str, port: int, events: int, note: Callable[[], object]) -> None:
-    async def handle(batch: list[Event], _: PostgresTransaction) -> None:
-        if batch[0].number == 0:
-            await trio.sleep_forever()
-
-    async with open_connection(settings(port)) as conn, trio.open_nursery() as nursery:
-        store = PostgresCheckpoints(dsn)
-        listener = Listener(conn, STORED_STREAM, handle, checkpoints=store, batch=500, partitions=PARTITIONS, key=_key)
-        await nursery.start(listener.run)
-        for tenth in range(1, 11):
-            # The stuck partition has less than a tenth of the events.
-            while listener.status.handled < events * 0.09 * tenth:  # noqa: ASYNC110 - a status has no event
-                await trio.sleep(0.02)
-            note()
-        assert listener.status.place is None
-        nursery.cancel_scope.cancel()
-
-
-def _resident_memory() -> float:
-    match = re.search(r"VmRSS:\s+(\d+) kB", Path("/proc/self/status").read_text())
-    assert match is not None
-    return round(int(match[1]) / 1024, 1)
-
-
-def measure_memory(dsn: str, events: int) -> list[float]:
-    """Return the memory of this process in MiB, ten times, while one partition is stuck and the others go on."""
-    sizes: list[float] = []
-    with running_peer(events, EVENT_SIZE, "--on-the-fly") as port:
-        trio.run(_listen_while_stuck, dsn, port, events, lambda: sizes.append(_resident_memory()))
-    with psycopg.connect(dsn) as connection:
-        connection.execute("TRUNCATE trio_extreme_checkpoints")
-    return sizes
-
-
-def report(dsn: str, rounds: int, events: int) -> None:
-    """Print the table, and the memory unless `events` is 0."""
-    print(
-        f"| work | no partitions, events/s | {PARTITIONS} partitions, events/s | ratio |", "|---|--:|--:|--:|", sep="\n"
-    )
-    print(*compare(dsn, CASES, rounds), sep="\n")
-    if events:
-        sizes = ", ".join(map(str, measure_memory(dsn, events)))
-        print(f"\nMemory in MiB while one partition is stuck and {events:,} events pass: {sizes}.")
 
 
 def _carry(source: socket.socket, target: socket.socket, delay: float) -> None:

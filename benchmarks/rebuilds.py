@@ -21,7 +21,7 @@ from kurrentdbclient import KurrentDBClient
 from pydantic import TypeAdapter
 
 from benchmarks.grpc_works import Times
-from trio_extreme import STOP, Event, NewEvent, PostgresCheckpoints, SqliteCheckpoints, aio, blocking
+from trio_extreme import STOP, NewEvent, PostgresCheckpoints, SqliteCheckpoints, aio, blocking
 
 BATCH = 500
 
@@ -173,28 +173,6 @@ def run_listener(api: ModuleType, method: str, work: Rebuild, times: Times) -> N
         trio.run(_run_async_listener, api, method, work, times)
 
 
-def run_list_handler(work: Rebuild, times: Times) -> None:
-    """Rebuild under asyncio with a function that takes whole batches. Without tables, it parses nothing."""
-
-    async def handle(events: list[Event], db: Any) -> None:
-        for sql in work.statements:
-            await db.executemany(sql, [[_parse(each.data).number % _KEYS] for each in events if each.type != _LAST])
-        if events[-1].type == _LAST:
-            arrived.set()
-
-    async def run() -> None:
-        async with aio.open_connection(work.url) as conn:
-            store = work.database.store_class(work.database.address, setup=_SETUP)
-            listener = aio.Listener(conn, work.stream, handle, checkpoints=store, batch=BATCH)
-            with times.measure():
-                async with aio.run_listeners(listener):
-                    await arrived.wait()
-                    await listener.reached(work.events)
-
-    arrived = asyncio.Event()
-    asyncio.run(run())
-
-
 def _send_together(cursor: Any, statements: list[str], rows: list[list[int]]) -> None:
     for sql in statements:
         cursor.executemany(sql, rows)
@@ -220,13 +198,8 @@ def _run_loop(stored: Iterable[bytes], send: Callable[..., None], work: Rebuild,
                 db.commit()
 
 
-def run_limit(work: Rebuild, times: Times) -> None:
-    """Rebuild from memory, with one `executemany` for each table and batch."""
-    _run_loop(list(map(_data_of, range(work.events))), _send_together, work, times)
-
-
-def run_alternative(work: Rebuild, times: Times) -> None:
-    """Rebuild like `run_limit`, but from the server. Of kurrentdbclient's two clients, the blocking one is cheaper."""
+def run_plain_loop(work: Rebuild, times: Times) -> None:
+    """Rebuild with an `executemany` for each table and batch. The blocking client is kurrentdbclient's cheaper one."""
     with KurrentDBClient(work.url) as client, client.subscribe_to_stream(work.stream) as events:
         _run_loop((event.data for event in events if event.type == "PersonCreated"), _send_together, work, times)
 

@@ -17,8 +17,8 @@ def _find(*start: str, column: str) -> float:
 def _find_rows() -> dict[str, tuple[float, float]]:
     """Return how many times as fast as kurrentdbclient each work is, on Trio and under asyncio."""
 
-    def in_both(title: str) -> tuple[float, float]:
-        return _find(title, column="Trio"), _find(title, column="asyncio")
+    def in_both(*start: str) -> tuple[float, float]:
+        return _find(*start, column="Trio"), _find(*start, column="asyncio")
 
     def over_grpc(title: str) -> tuple[float, float]:
         return _find(title, column="ratio by the clock"), _find(title, column="to kurrentdbclient")
@@ -27,16 +27,12 @@ def _find_rows() -> dict[str, tuple[float, float]]:
         trio, asyncio = (_find(*start, api, column="times as fast, by the clock") for api in ("Trio", "asyncio"))
         return trio, asyncio
 
-    def rebuilding(*start: str) -> tuple[float, float]:
-        trio, asyncio = (1 / _find(*start, column=f"{api}, times the alternative") for api in ("Trio", "asyncio"))
-        return trio, asyncio
-
     return {
         "Read a long stream": over_grpc("read a stream"),
         "Append one event at a time": over_grpc("appends in turn"),
         "A `GroupListener` with a backlog, 30 ms from the server": in_both("`GroupListener`, a backlog"),
         "A listener with `db.defer`, 1 ms from PostgreSQL": listening("one `defer`"),
-        "A rebuild in PostgreSQL with `batch=500`, against `executemany`": rebuilding("on loopback", "one statement"),
+        "A rebuild in PostgreSQL with `batch=500`, against `executemany`": in_both("PostgreSQL", "one statement"),
         "A listener on SQLite": listening("SQLite", "`defer`, no `batch`"),
         "Connect, append and close": in_both("connect, append, close"),
     }

@@ -7,7 +7,7 @@ SIZES = (256, 4096)
 
 SIDES = {
     "bare": "bare loop",
-    "floor": "floor",
+    "floor": "bare loop with tasks",
     "lists": "by lists",
     "events": "async for",
     "photon": "photon-pump",

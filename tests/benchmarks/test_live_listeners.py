@@ -48,10 +48,3 @@ def test_the_relay_counts_the_round_trips_of_the_loop():
 @pytest.mark.long
 def test_the_table_of_local_databases_is_printed():
     assert len(rows_of("local")) == 24
-
-
-@pytest.mark.long
-def test_the_row_of_listeners_on_one_file_is_printed():
-    command = [sys.executable, "-m", "benchmarks.shared_sqlite", "--rounds=1"]
-    _, few, many, _ = subprocess.check_output(command, cwd=ROOT).splitlines()[2].split(b"|")[1:-1]
-    assert min(int(cell.replace(b",", b"")) for cell in (few, many)) > 0

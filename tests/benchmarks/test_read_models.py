@@ -11,10 +11,9 @@ from benchmarks.rebuilds import (
     Rebuild,
     in_postgres,
     in_sqlite,
-    run_alternative,
     run_blocking_statements,
-    run_limit,
     run_listener,
+    run_plain_loop,
 )
 from tests.support.postgres import dsn, postgres  # noqa: F401 - fixtures
 from trio_extreme import aio
@@ -30,16 +29,15 @@ def url():
 def test_the_benchmark_runs(url, tmp_path):
     work = Rebuild(url, in_sqlite(tmp_path / "counts.db"), 100, tables=2, is_combined=True)
     listeners = [partial(run_listener, api, method) for api in APIS.values() for method in ("defer", "execute")]
-    results = measure(work, 1, *listeners, run_limit, run_alternative, run_blocking_statements)
-    assert [len(times.processor) for times in results] == [1] * 9
+    results = measure(work, 1, *listeners, run_plain_loop, run_blocking_statements)
+    assert [len(times.processor) for times in results] == [1] * 8
 
 
 @pytest.mark.postgres
 @pytest.mark.long
-@pytest.mark.parametrize(("table", "rows"), [("defer", 12), ("clock", 6), ("stages", 4), ("growth", 2)])
-def test_each_table_is_printed(table, rows):
-    command = [sys.executable, "-m", "benchmarks.read_models", table, "--events=100", "--rounds=1"]
-    assert len(subprocess.check_output(command, cwd=ROOT).splitlines()) == 2 + rows
+def test_the_table_is_printed():
+    command = [sys.executable, "-m", "benchmarks.read_models", "--events=100", "--rounds=1"]
+    assert len(subprocess.check_output(command, cwd=ROOT).splitlines()) == 2 + 7
 
 
 @pytest.mark.postgres
@@ -49,7 +47,7 @@ def test_each_table_is_printed(table, rows):
     [
         *[(api, "defer", run_blocking_statements, 1.2) for api in APIS.values()],
         (aio, "execute", run_blocking_statements, 6),
-        (aio, "defer", run_alternative, 0.5),
+        (aio, "defer", run_plain_loop, 0.5),
     ],
 )
 def test_a_rebuild_keeps_its_cost(url, dsn, *, api, method, baseline, most):  # noqa: F811 - a fixture

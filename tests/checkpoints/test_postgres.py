@@ -12,11 +12,10 @@ import pytest
 import trio
 from psycopg.conninfo import make_conninfo
 
-from benchmarks.postgres import ALONE, MANY, SHARED, compare
 from tests.checkpoints.real_clock import node
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, running
-from tests.support.postgres import PASSWORD, query, running_postgres
+from tests.support.postgres import PASSWORD, query
 from tests.support.read_models import ROOT, AlchemyModel, PostgresModel, until
 from trio_extreme import CheckpointError, InvalidArgument, ListenerState, Park, PostgresCheckpoints, Skip
 from trio_extreme.checkpoints import DatabaseUnavailable
@@ -445,21 +444,6 @@ def test_psycopg_is_needed_only_for_a_store():
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
     assert done.stdout == "imported\n"
     assert "needs the package psycopg: pip install 'trio-extreme[postgres]'" in done.stderr
-
-
-@needs_server
-def test_the_benchmark_counts_each_event_on_both_sides(dsn):
-    ways = [way._replace(events=50) for way in (ALONE, SHARED, MANY)]
-    assert [row.split(" | ")[0] for row in compare(dsn, ways, rounds=1)] == [f"| {way.title}" for way in ways]
-
-
-@needs_server
-@pytest.mark.long
-def test_typed_handlers_are_four_times_as_fast_in_batches():
-    # A batch saves commits. The other tests' server does not sync them, and there plain psycopg gains only threefold.
-    with running_postgres(fsync=True) as server:
-        _, shared = compare(server.dsn, [ALONE, SHARED], rounds=5)
-    assert float(shared.split(" | ")[-1].split()[0]) >= 4
 
 
 @needs_server
