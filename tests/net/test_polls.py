@@ -43,7 +43,7 @@ class Poll:
             self.woken.append(own.name)
 
     async def run(self, seconds, *members):
-        with trio.move_on_after(seconds):
+        with trio.move_on_after(seconds):  # noqa: ASYNC912 - the members wait
             async with trio.open_nursery() as nursery:
                 for member in members:
                     nursery.start_soon(self.wait, member)

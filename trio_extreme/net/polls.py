@@ -87,10 +87,11 @@ async def poll_together[M: Member](
     poll: _Poll[M] = polls.setdefault(key, _Poll(interval))
     poll.members.append(own)
     try:
+        await poll.until_turn(own)
         while not own.has_news:
-            await poll.until_turn(own)
+            await _ask_for_all(poll.members.copy(), ask)
             if not own.has_news:
-                await _ask_for_all(poll.members.copy(), ask)
+                await poll.until_turn(own)
     finally:
         poll.members.remove(own)
         if not poll.members:

@@ -81,7 +81,7 @@ async def replica(listeners):
 
 async def seconds_until(condition):
     began = trio.current_time()
-    with trio.fail_after(10):
+    with trio.fail_after(10):  # noqa: ASYNC912 - it waits unless the condition holds
         while not condition():  # noqa: ASYNC110 - a status has no event
             await trio.sleep(0.01)
     return trio.current_time() - began
@@ -91,7 +91,7 @@ async def stop(scopes, dsn, *, sessions_left=0):
     """Cancel listeners, and let no mock time pass until the server has released their locks."""
     for scope in scopes:
         scope.cancel()
-    while len(query(dsn, f"SELECT {SESSIONS}")) > sessions_left:
+    while len(query(dsn, f"SELECT {SESSIONS}")) > sessions_left:  # noqa: ASYNC110 - the server has no event
         await trio.lowlevel.checkpoint()
 
 

@@ -11,7 +11,7 @@ from weakref import WeakValueDictionary
 import trio
 
 from trio_extreme.client.connection import Connection
-from trio_extreme.model.events import Event
+from trio_extreme.model.events import LogEvent
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import Credentials, Position
 from trio_extreme.net.polls import TICK, Member, poll_together, tick_before
@@ -33,7 +33,7 @@ class _Answer:
     #: The head of the previous answer, if the same server has given it.
     start: Position | None
     #: The events between the two, once a listener has needed them.
-    events: list[Event] | None = None
+    events: list[LogEvent] | None = None
 
 
 class LogEnd:
@@ -63,7 +63,7 @@ class LogEnd:
             return None
         return known.head
 
-    async def find_events(self, after: Position, head: Position, filter: Filter | None) -> Sequence[Event] | None:
+    async def find_events(self, after: Position, head: Position, filter: Filter | None) -> Sequence[LogEvent] | None:
         """Return the events between a checkpoint and a result of `find_head`, or None if the caller must read them."""
         if after == head:
             return ()
@@ -81,7 +81,7 @@ class LogEnd:
                     answer.events = await self._read(start, head)
         return [event for event in answer.events if _matches(event, filter) and event.position > after]
 
-    async def _read(self, start: Position, end: Position) -> list[Event]:
+    async def _read(self, start: Position, end: Position) -> list[LogEvent]:
         events = []
         async with self._conn.read_all(start=start, credentials=self._credentials) as reader:
             async for event in reader:
@@ -102,7 +102,7 @@ class LogEnd:
         await poll_together(self, TICK, _Watcher(is_news), ask)
 
 
-def _matches(event: Event, filter: Filter | None) -> bool:
+def _matches(event: LogEvent, filter: Filter | None) -> bool:
     return filter is None or (event.stream if filter.by == "stream" else event.type).startswith(filter.prefixes)
 
 
