@@ -120,14 +120,15 @@ def test_a_listener_reconnects_during_a_build(*, start, shop, dsn, driver, optio
 @pytest.mark.parametrize("setup", [SETUP, f"DO $$ BEGIN {INDEX}; END $$"], ids=["plain", "in a block"])
 @pytest.mark.usefixtures("sales")
 def test_a_build_may_end_during_the_first_attempts_of_twenty_listeners(start, shop, dsn, driver, setup):
-    own = driver.store(dsn, setup=setup)
     # The other stores run no SQL of the program, but they queue for the same lock.
     drivers = [driver] * 18 + [DRIVERS["asyncpg"], DRIVERS["django"]]
     replicas = []
     with psycopg.connect(dsn, autocommit=True) as gate, building(dsn):
         gate.execute("SELECT pg_advisory_lock(%s)", [lock_key("setup")])
         for number, each in enumerate(drivers):
-            replicas.append(start(store=own if each is driver else None, driver=each, name=f"listener {number}"))
+            # Listeners that share a store would not each queue for the lock.
+            store = driver.store(dsn, setup=setup) if each is driver else None
+            replicas.append(start(store=store, driver=each, name=f"listener {number}"))
         wait_until(lambda: len(shop.query(QUEUE)) == len(drivers))
         gate.close()
     for replica in replicas:

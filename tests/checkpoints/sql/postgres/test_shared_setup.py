@@ -14,7 +14,7 @@ pytestmark = pytest.mark.postgres
 
 SETUP = "CREATE TABLE IF NOT EXISTS runs (n int); INSERT INTO runs VALUES (1)"
 NAMES = ["a", "b", "c", "d", "e"]
-"""The first or the last usually connects first, so the tests single out the one in the middle."""
+"""Any of them can be the first to connect, and so run `setup` for the others."""
 
 
 class Requests(Relay):
@@ -168,7 +168,7 @@ async def test_each_listener_of_a_version_without_tables_is_checked(dsn):
             return "same tables again" in str(error)
 
     await start(dsn)
-    query(dsn, "INSERT INTO trio_extreme_checkpoints VALUES ('c', '0')")
+    query(dsn, "INSERT INTO trio_extreme_checkpoints VALUES ('b', '0'), ('c', '0'), ('d', '0')")
     setup = "CREATE TABLE IF NOT EXISTS public.runs (n int)"
     store = PostgresCheckpoints(dsn, setup=setup, version=ReadModelVersion("sales", "1"))
-    assert await together(load) == dict.fromkeys(NAMES) | {"c": True}
+    assert await together(load) == dict.fromkeys(NAMES) | dict.fromkeys("bcd", True)
