@@ -63,14 +63,15 @@ async def test_a_handlers_dumpers_do_not_apply_to_an_entry(conn, dsn):
             return obj.upper().encode()
 
     async def fail(event, db):
+        if event.number:
+            raise KeyError
         await db.run(lambda connection: connection.adapters.register_dumper(str, Shouting))
-        raise KeyError
 
     bank = Bank(conn, partial(PostgresCheckpoints, dsn, setup=SETUP), partial(query, dsn))
-    await bank.write("a", rounds=1)
+    await bank.write("a", rounds=2)
     async with running(listener := bank.listener(fail)):
         await bank.catch_up(listener)
-    assert await entries_of(listener) == [("account-a", 0, "KeyError")]
+    assert await entries_of(listener) == [("account-a", 1, "KeyError")]
 
 
 async def test_an_entry_that_is_restored_during_the_retry_of_its_key_is_retried_too(conn, dsn):
