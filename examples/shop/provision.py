@@ -44,6 +44,7 @@ def provision_database(admin_url: str) -> None:
             db.execute(t"CREATE DATABASE {database:i}")
     with psycopg.connect(admin_url, dbname=database) as db:
         db.execute(t"GRANT CONNECT, CREATE ON DATABASE {database:i} TO {role:i}")  # for versions
+        db.execute(t"GRANT CREATE ON SCHEMA public TO {role:i}")  # for stores without a version
     psycopg.connect(url).close()
 
 

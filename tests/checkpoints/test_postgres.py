@@ -89,6 +89,16 @@ async def test_a_user_who_may_not_create_tables_uses_those_that_exist(model):
     assert not isinstance(caught.value, DatabaseUnavailable)
 
 
+@needs_server
+async def test_a_user_who_may_not_create_the_first_table_is_told_the_grant(model):
+    model.query("CREATE USER newcomer PASSWORD 'x'; REVOKE CREATE ON SCHEMA public FROM PUBLIC")
+    store = PostgresCheckpoints(model.dsn.replace(f"tester:{PASSWORD}", "newcomer:x"))
+    with pytest.raises(CheckpointError, match=r"permission denied .* grant it CREATE on schema 'public'"):
+        await store.load("people")
+    model.query("GRANT CREATE ON SCHEMA public TO newcomer")
+    assert await store.load("people") is None
+
+
 # --- the handler's `db`
 
 

@@ -24,7 +24,7 @@ from tests.support.loans import (
     problem_of,
 )
 from tests.support.restored_server import open_servers
-from trio_extreme import ANY, CheckpointError, NewAppend, NewEvent, run_listeners
+from trio_extreme import ANY, CheckpointError, NewAppend, NewEvent, idempotency_key, run_listeners
 
 
 def earlier(state):
@@ -255,6 +255,21 @@ async def test_a_restore_of_the_server_fires_what_it_has_lost(restorable, is_run
     await library.run_once()
     assert (await library.fired(), await library.states()) == (["1 return", "2 return", "4 new"], {})
     assert len([text for text in logged(caplog, logging.WARNING) if "as after a restore" in text]) == 1
+
+
+@pytest.mark.parametrize("version", [GRPC, TCP])
+async def test_a_deadline_that_fires_again_after_a_restore_keeps_its_idempotency_key(restorable):
+    servers, library = restorable
+
+    async def fire():
+        await library.run_once()
+        return [idempotency_key(await library.conn.read_event(f"loan-{loan}", 1), "mail") for loan in (1, 2)]
+
+    library.time = START + HOUR
+    before = await fire()
+    await servers.restore()
+    assert await library.fired() == []
+    assert (await fire(), len(set(before))) == (before, 2)
 
 
 async def test_a_restore_that_loses_only_events_after_the_checkpoint_loses_no_deadline(restorable):

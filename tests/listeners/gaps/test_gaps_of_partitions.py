@@ -5,7 +5,7 @@ import trio
 
 from tests.listeners.gaps.shop import BOTH
 from tests.support.read_models import until
-from trio_extreme import ALL, END, CheckpointError, NewEvent, run_listeners
+from trio_extreme import ALL, END, CheckpointError, InvalidArgument, NewEvent, run_listeners
 
 pytestmark = [pytest.mark.slow, pytest.mark.postgres]
 
@@ -66,7 +66,14 @@ async def test_an_event_is_a_gap_only_of_its_own_partition(divided):
     await divide(divided, *SALES)
     await divided.is_stopped("such as.*outlet-1", filter=BOTH)
     before = divided.texts()
-    await divided.release(filter=BOTH).patch(divided.handlers("Sold"), atomic=True)
+    with pytest.raises(InvalidArgument, match="already applied, of type 'Sold'"):
+        await divided.release(filter=BOTH).patch(divided.handlers("Sold"), atomic=True)
+
+    async def count_outlets(event, db):
+        if event.stream.startswith("outlet-"):
+            await divided.count(event, db)
+
+    await divided.release(filter=BOTH).patch(count_outlets, atomic=True)
     assert sum(old != new for old, new in zip(before, divided.texts(), strict=True)) == 1
     await divided.deploy(filter=BOTH)
 

@@ -271,6 +271,15 @@ async def test_a_patch_that_leaves_events_out_closes_no_gap(shop, late, flaw):
     await shop.is_stopped("'Returned'", "Sold Returned")
 
 
+async def test_a_patch_with_all_functions_applies_no_event_twice(shop, late):
+    script = shop.release("Sold Returned")
+    with pytest.raises(InvalidArgument, match=r"already applied, of type 'Sold'.* only the missing functions"):
+        await script.patch(shop.handlers("Sold", "Returned"), atomic=True)
+    assert shop.model.rows() == [2]
+    await script.patch(shop.handlers("Returned"), atomic=True)
+    assert sorted(await shop.deploy("Sold Returned")) == [1, 2, 3]
+
+
 async def test_a_patch_from_the_start_of_the_listener_closes_the_gap(shop):
     await shop.write("Returned 1", "Returned 1", "Sold 1")
     await shop.deploy("Sold", "stock-1", start=1)

@@ -324,6 +324,8 @@ async def test_an_idempotency_key_never_changes_and_differs_for_each_message(con
     first, second = await conn.read_event("order-1", 0), await conn.read_event("order-2", 0)
     assert idempotency_key(first, "receipt") == "926ede20-45dc-5f64-825e-8d028e22e96e"
     assert len({idempotency_key(event, purpose) for event in (first, second) for purpose in ("receipt", "sms")}) == 4
+    await conn.append("order-3", NewEvent("Placed", id=UUID("00000000-0000-8000-8000-00000000abcd")))
+    assert idempotency_key(await conn.read_event("order-3", 0), "receipt") == "85fc6ea1-cbe6-5835-b184-509bd57010df"
     for event, purpose in [(first, ""), (first.id, "receipt")]:
         with pytest.raises(InvalidArgument):
             idempotency_key(event, purpose)

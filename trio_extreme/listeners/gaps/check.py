@@ -235,8 +235,8 @@ class GapCheck:
     def _error(self, events: str) -> CheckpointError:
         return CheckpointError(
             f"checkpoint {self._name!r} of {self._store} has passed {events}. The read model would lack them. Deploy "
-            "this release as a new version, call rebuild(), or pass the events to their functions with "
-            f"patch(…, atomic=True). {REPEATS_SIDE_EFFECTS}. To continue without these events, call accept_gaps() "
-            'once. See "Gaps" in docs/operations/in-place-changes.md. If the checkpoint is another listener\'s, give '
-            "this one a name= of its own"
+            "this release as a new version. Or stop the old replicas, and then call rebuild(), or "
+            f"patch(…, atomic=True) with only the missing functions. {REPEATS_SIDE_EFFECTS}. To continue without these "
+            'events, call accept_gaps() once. See "Gaps" in docs/operations/in-place-changes.md. If the checkpoint is '
+            "another listener's, give this one a name= of its own"
         )
