@@ -65,11 +65,11 @@ class LogEnd:
 
     async def find_events(self, after: Position, head: Position, filter: Filter | None) -> Sequence[LogEvent] | None:
         """Return the events between a checkpoint and a result of `find_head`, or None if the caller must read them."""
-        if after == head:
-            return ()
         # Only the server can apply an index, and its regular expressions are not Python's.
         if filter is not None and (filter.regex is not None or filter.prefixes[0].startswith("$idx-")):
             return None
+        if after == head:
+            return ()
         answer = self._answer
         if answer is None or answer.head != head or (start := answer.start) is None:
             return None
