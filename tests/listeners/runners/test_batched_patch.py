@@ -47,6 +47,20 @@ async def test_each_batch_is_one_transaction(shop, kind):
 
 
 @in_shops()
+async def test_an_atomic_patch_calls_its_handler_once_for_each_event(shop):
+    async def note(event, db):
+        calls.append(event.number)
+        return STOP if event.number == BAD else None
+
+    calls, face = [], shop.face
+    written = shop.append(COUNT)
+    async with shop.running(shop.handlers(ignore), batch=10) as listener:
+        await face.do(listener.reached(written))
+        await face.do(listener.patch(face.function(note), atomic=True))
+    assert calls == list(range(BAD + 1))
+
+
+@in_shops()
 async def test_after_a_failure_or_stop_exactly_the_earlier_events_are_committed(shop):
     async def fill(fault, event, db):
         db.defer(shop.insert, [event.number])
