@@ -7,7 +7,7 @@ import argparse
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from statistics import median
 
@@ -58,8 +58,7 @@ class _Run:
         yield "from a kill until the standby has updated all read models, by the clock", seconds
 
     def start(self, services: dict[str, Service]) -> Iterator[_Row]:
-        # A round starts two processes for each side, so more rounds would take minutes.
-        first, again = self._alternate(lambda side: services[side].start_at_a_distance(), rounds=min(2, self.rounds))
+        first, again = self._alternate(lambda side: services[side].start_at_a_distance())
         yield "the first start, 5 ms from PostgreSQL, by the clock", first
         yield "a restart, 5 ms from PostgreSQL, by the clock", again
 
@@ -97,7 +96,8 @@ _ON_REPLICAS = {
     "combined": [_Run.commands],
     "versioned": [_Run.commands, _Run.idle],
 }
-_STARTS = "listeners", "versioned"
+_STARTS = {"listeners": 2, "versioned": 1}
+"""The most rounds of a start. Each takes seconds for each side."""
 _WRITES = {"import": _Run.importing, "append": _Run.appending}
 _PARTS = [
     *[f"{layout}.{measure.__name__}" for layout, measures in _ON_REPLICAS.items() for measure in measures],
@@ -119,7 +119,8 @@ def _measure_layout(run: _Run, layout: str, parts: list[str]) -> Iterator[_Row]:
                 service.check_read_models()
     if f"{layout}.start" in parts:
         with ExitStack() as stack:
-            yield from run.start({side: Service(stack, side, layout) for side in run.sides})
+            services = {side: Service(stack, side, layout) for side in run.sides}
+            yield from replace(run, rounds=min(run.rounds, _STARTS[layout])).start(services)
 
 
 def _print_row(layout: str, title: str, seconds: dict[str, float]) -> None:
