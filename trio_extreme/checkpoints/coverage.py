@@ -10,7 +10,7 @@ import json
 from base64 import urlsafe_b64encode
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cached_property, lru_cache
 from hashlib import sha256
 from typing import Any, NamedTuple
 
@@ -110,6 +110,8 @@ def split_record(text: str, stream: str | None = None) -> tuple[str, str]:
     return head, separator + fields
 
 
+# A standby loads every checkpoint of the active replica, and their records rarely differ.
+@lru_cache(512)
 def parse_coverage(mark: str, record: str, where: str) -> Coverage:
     """Return the coverage of a filter's mark and a part in format 5. `where` names the checkpoint in errors."""
     if not record:

@@ -6,6 +6,7 @@ Rule 2: if the log has grown only a little, one read without a filter replaces a
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 import trio
@@ -25,6 +26,15 @@ class _Watcher(Member):
     is_news: Callable[[Position], bool]
 
 
+class _Listed(NamedTuple):
+    """An event, with the fields that each listener compares. The event itself would decode them each time."""
+
+    event: LogEvent
+    position: Position
+    stream: str
+    type: str
+
+
 @dataclass
 class _Answer:
     server: int
@@ -33,7 +43,7 @@ class _Answer:
     #: The head of the previous answer, if the same server has given it.
     start: Position | None
     #: The events between the two, once a listener has needed them.
-    events: list[LogEvent] | None = None
+    events: list[_Listed] | None = None
 
 
 class LogEnd:
@@ -79,15 +89,15 @@ class LogEnd:
             async with self._turn:
                 if answer.events is None:
                     answer.events = await self._read(start, head)
-        return [event for event in answer.events if _matches(event, filter) and event.position > after]
+        return [each.event for each in answer.events if _matches(each, filter) and each.position > after]
 
-    async def _read(self, start: Position, end: Position) -> list[LogEvent]:
+    async def _read(self, start: Position, end: Position) -> list[_Listed]:
         events = []
         async with self._conn.read_all(start=start, credentials=self._credentials) as reader:
             async for event in reader:
                 if event.position > end:
                     break
-                events.append(event)
+                events.append(_Listed(event, event.position, event.stream, event.type))
         return events
 
     async def until_news(self, get_server: Callable[[], int], is_news: Callable[[Position], bool]) -> None:
@@ -102,7 +112,7 @@ class LogEnd:
         await poll_together(self, TICK, _Watcher(is_news), ask)
 
 
-def _matches(event: LogEvent, filter: Filter | None) -> bool:
+def _matches(event: _Listed, filter: Filter | None) -> bool:
     return filter is None or (event.stream if filter.by == "stream" else event.type).startswith(filter.prefixes)
 
 
