@@ -9,7 +9,7 @@ def wait_until(condition):
     deadline = time.monotonic() + 60
     while not condition():
         assert time.monotonic() < deadline
-        time.sleep(0.02)
+        time.sleep(0.02)  # The official client's threads give no signal.
 
 
 @contextmanager

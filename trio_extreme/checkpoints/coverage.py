@@ -83,7 +83,7 @@ class Coverage:
 
     @cached_property
     def text(self) -> str:
-        """What follows the event reference in a stored text."""
+        """The part of a stored text after the event reference."""
         return self.mark + self.record
 
     def without_positions(self) -> Coverage:

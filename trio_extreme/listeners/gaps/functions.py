@@ -97,7 +97,7 @@ class Tracker:
 
     def __init__(self, functions: Functions, coverage: Coverage) -> None:
         self.coverage = coverage
-        #: What follows the event reference in a stored text.
+        #: The part of a stored text after the event reference.
         self.text = coverage.text
         self._functions = functions
         # Types whose events are known to change nothing.

@@ -47,7 +47,7 @@ class _Answer:
 
 
 class LogEnd:
-    """What the listeners with one connection and the same credentials know about the end of the log."""
+    """The end of the log, as known to the listeners with one connection and the same credentials."""
 
     def __init__(self, conn: Connection, credentials: Credentials | None) -> None:
         self._conn = conn

@@ -20,7 +20,7 @@ from trio_extreme.checkpoints.drivers.checkpoint_facts import Table
 
 
 class SetupResult(NamedTuple):
-    """What the transaction has found."""
+    """The findings of the transaction."""
 
     #: The session's server, database, role and search path, before it has changed any of them.
     login: tuple[object, ...]
