@@ -31,6 +31,7 @@ from trio_extreme import (
     Event,
     Filter,
     Handlers,
+    InvalidArgument,
     Listener,
     NewEvent,
     SqliteCheckpoints,
@@ -162,7 +163,7 @@ class _GapDay(Day):
         if remedy == "patch":
             # It fails while there are dead letters.
             with suppress(CheckpointError):
-                await self._listener(release).patch(release.make_handlers(self._fill_in), atomic=True)
+                await self._patch(release)
             if await self._try_release(release) is None:
                 self.counts["patched"] += 1
                 return
@@ -172,6 +173,18 @@ class _GapDay(Day):
             self.counts["rebuilt"] += 1
             if error := await self._try_release(release):
                 self.trace.problem(f"a rebuilt read model is stopped: {error}")
+
+    async def _patch(self, release: _Release) -> None:
+        handlers = release.make_handlers(self._fill_in)
+
+        async def fill_in(event, db) -> None:
+            await handlers(event, db)
+
+        try:
+            await self._listener(release).patch(handlers, atomic=True)
+        except InvalidArgument:
+            # The error's remedy is a plain function that skips the events that were applied, as `_fill_in` does.
+            await self._listener(release).patch(fill_in, atomic=True)
 
     async def _try_release(self, release: _Release) -> CheckpointError | None:
         """Replace the active replica, and check the rows. Return the error that has stopped the new replica."""

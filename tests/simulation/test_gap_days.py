@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.simulation.gaps import simulate_gaps
+from tests.simulation.gaps import FILTERS, simulate_gaps
 from tests.support.simulated_days import run_days
 from trio_extreme.listeners.gaps import check, functions
 
@@ -29,4 +29,6 @@ def test_a_release_has_all_its_events_or_is_stopped(seeds):
 )
 def test_a_planted_bug_is_found(monkeypatch, owner, name, bug, problem):
     monkeypatch.setattr(owner, name, bug)
+    # With a narrow and a wide filter only, a day more often returns to an earlier one.
+    monkeypatch.setattr("tests.simulation.gaps.FILTERS", FILTERS[:2])
     assert any(problem in found for seed in range(30) for found in simulate_gaps(seed).problems)
