@@ -109,7 +109,7 @@ class Names(trio.abc.HostnameResolver):
         return [(family, socket.SOCK_STREAM, 6, "", (address, port)) for family, address in families]
 
     async def getnameinfo(self, *_):
-        raise NotImplementedError
+        raise NotImplementedError  # Trio's interface requires the method, and the client never calls it.
 
 
 def refusing():

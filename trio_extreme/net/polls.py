@@ -101,7 +101,7 @@ async def poll_together[M: Member](
 async def _ask_for_all[M: Member](members: list[M], ask: Callable[[list[M]], Awaitable[Iterable[M]]]) -> None:
     try:
         with_news = await ask(members)
-    except Exception:
+    except Exception:  # Rule 4 applies to every error.
         for member in members:
             member.wake()
         raise

@@ -24,7 +24,7 @@ async def patch_batch(transact: Transact, handle: Handler, batch: list[Event]) -
         try:
             if await transact(in_turn, part) is not STOP:
                 return None
-        except Exception as error:
+        except Exception as error:  # A handler can raise anything.
             # Otherwise the event raises the error again when it is handled alone.
             if not is_of_event(error, has_dead_letters=True):
                 raise
