@@ -352,7 +352,9 @@ async def test_stores_with_one_address_search_for_poolers_again_only_after_a_los
                 await db.execute("SELECT pg_terminate_backend(pg_backend_pid())")
 
     with relaying(dsn, Balancer(cycle([port_of(pgbouncer("session", default_pool_size=30))]))) as balancer:
-        assert await count_logins(10) == 10 * 2 + 8
+        # A store tests its pool with a further login, unless another has already finished that test.
+        # With a second search, even the lowest count would exceed the highest one here.
+        assert 8 + 1 + 8 <= await count_logins(8) <= 8 * 2 + 8
         await lose_a_connection()
         assert await count_logins(1) == 2
         # A minute has passed.
