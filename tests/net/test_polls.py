@@ -83,3 +83,28 @@ async def test_a_failure_is_raised_once_and_wakes_the_others():
     poll = Poll(failing="a")
     await poll.run(5, *map(Asker, "abc"))
     assert (poll.asked, sorted(poll.woken)) == (["a"], ["a failed", "b", "c"])
+
+
+async def test_the_turn_goes_on_if_the_next_member_leaves():
+    poll = Poll()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(poll.run, 0.5, Asker("a"))
+        await trio.sleep(0.1)
+        await poll.run(2.4, Asker("b"))
+    assert poll.asked == list("bb")
+
+
+async def test_a_tick_runs_no_other_task_than_the_one_that_asks():
+    class Steps(trio.abc.Instrument):
+        def before_task_step(self, task):
+            tasks.add(task)
+
+    tasks, poll = set(), Poll()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(poll.run, 2, *map(Asker, "abc"))
+        await trio.sleep(0.5)
+        trio.lowlevel.add_instrument(steps := Steps())
+        await trio.sleep(1)
+        trio.lowlevel.remove_instrument(steps)
+    assert poll.asked == ["a"]
+    assert len(tasks - {trio.lowlevel.current_task()}) == 1

@@ -10,8 +10,10 @@ Rule 3: news never cancels a request, because cancelling a statement can cost it
 Rule 4: a failed request raises its error in the member that made it. The others wake up, and find out for themselves.
 """
 
+from collections import deque
 from collections.abc import Awaitable, Callable, Hashable, Iterable
 from dataclasses import dataclass, field
+from math import inf
 from typing import Any
 
 import trio
@@ -55,23 +57,31 @@ class _Poll[M: Member]:
     def __init__(self, interval: float) -> None:
         self.members: list[M] = []
         self._interval = interval
-        self._turn = trio.StrictFIFOLock()
         self._due = tick_before(trio.current_time(), interval) + interval
-        self._queued: set[M] = set()
+        # Only the wait of the first member has a deadline, so a tick wakes one task.
+        self._queue: deque[M] = deque()
 
     async def until_turn(self, own: M) -> None:
         """Wait until this member has to ask, or has news."""
-        self._queued.add(own)
-        try:
-            with trio.CancelScope() as own.waiting:
-                while True:
-                    async with self._turn:
-                        await trio.sleep_until(self._due)
-                        if own.can_ask or not any(member.can_ask for member in self._queued):
-                            self._due = tick_before(trio.current_time(), self._interval) + self._interval
-                            return
-        finally:
-            self._queued.remove(own)
+        while True:
+            own.waiting = trio.CancelScope(deadline=inf if self._queue else self._due)
+            self._queue.append(own)
+            try:
+                with own.waiting:
+                    await trio.sleep_forever()
+                if own.has_news:
+                    return
+                if own.can_ask or not any(member.can_ask for member in self._queue):
+                    self._due = tick_before(trio.current_time(), self._interval) + self._interval
+                    return
+            finally:
+                self._leave_queue(own)
+
+    def _leave_queue(self, own: M) -> None:
+        was_first = self._queue[0] is own
+        self._queue.remove(own)
+        if was_first and self._queue:
+            self._queue[0].waiting.deadline = self._due
 
 
 _polls = trio.lowlevel.RunVar[dict[Hashable, _Poll[Any]]]("polls")
@@ -84,7 +94,7 @@ async def poll_together[M: Member](
     polls = _polls.get({})
     _polls.set(polls)
     key = topic, interval
-    poll: _Poll[M] = polls.setdefault(key, _Poll(interval))
+    poll: _Poll[M] = polls.get(key) or polls.setdefault(key, _Poll(interval))
     poll.members.append(own)
     try:
         await poll.until_turn(own)
