@@ -9,6 +9,7 @@ The upgrade steps remove the event reference with SQL, so it must keep to the ch
 
 import re
 from collections.abc import Iterable, Sequence
+from functools import lru_cache
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -29,6 +30,8 @@ class Known(NamedTuple):
     event_ref: EventRef | None = None
 
 
+# A standby takes each text of the active replica apart several times.
+@lru_cache(64)
 def split_event_ref(text: str, stream: str | None = None) -> tuple[str, EventRef | None]:
     """Return a stored text without its event reference, and that reference. The name of `stream` may end like one."""
     head = split_record(text, stream)[0]

@@ -43,7 +43,9 @@ class Guard:
     async def receive(self, events: CatchUpSubscription[Any]) -> Sequence[Any]:
         """Return the next events or notice. Pass them to `admit`."""
         events._use_check(self._log)
-        return await events.next_list_with_notices()
+        items = await events.next_list_with_notices()
+        # New events mostly come alone, and `Events` would make the object again for each step of the delivery.
+        return (items[0],) if len(items) == 1 else items
 
     def admit(self, items: Sequence[Any]) -> bool:
         """Return True if some items may be handled, or False if they need `check`. Raises what `check` raises."""
