@@ -53,6 +53,8 @@ def listen(settings, handle, store):
         decorated(async_generator),
         decorated(partial(decorated(generator))),
         Callable(),
+        lambda event: generator(event),  # noqa: PLW0108 - the lambda hides it
+        lambda event: async_generator(event),  # noqa: PLW0108 - likewise
         in_handlers(decorated(generator)),
     ],
 )
@@ -61,6 +63,8 @@ def test_a_hidden_generator_function_stops_the_listener(settings, handle):
     with pytest.raises(InvalidArgument, match="is a generator function"):
         listen(settings, handle, store)
     assert store._texts == {}
+    listen(settings, lambda event: list(generator(event)), store)
+    assert handled_by(store._texts["people"]) >= 1
 
 
 @pytest.mark.parametrize(
