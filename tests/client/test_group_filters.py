@@ -6,11 +6,12 @@ import trio
 from tests.support.grpc_nodes import open_over_grpc
 from tests.support.other_servers import switched_on
 from tests.support.server import unique
-from trio_extreme import ALL, Credentials, Filter, NewEvent, PersistentSettings
+from trio_extreme import ALL, Credentials, Filter, NewEvent, PersistentSettings, ServerError
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 WANTED = Filter.by_type("Wanted")
+OPS = Credentials("ops", "changeit")
 CHANGED = PersistentSettings(max_retry_count=3)
 
 
@@ -24,22 +25,29 @@ async def is_filtered(conn):
         return (await anext(events)).type == "Wanted"
 
 
-@pytest.mark.parametrize("ensures", [False, True])
+UPDATES = {
+    "update": lambda conn: conn.update_persistent(ALL, "g", CHANGED),
+    "ensure": lambda conn: conn.ensure_persistent(ALL, "g", CHANGED, filter=WANTED, update=True),
+    "ensure as ops": lambda conn: conn.ensure_persistent(
+        ALL, "g", CHANGED, filter=WANTED, update=True, credentials=OPS
+    ),
+}
+
+
+@pytest.mark.parametrize("update", UPDATES)
 @pytest.mark.parametrize("release", ["22.10.0", "22.10.3", "22.10.3.0", "23.6.0"])
-async def test_an_update_names_the_lost_filter_and_the_remedy_restores_it(caplog, release, ensures):
+async def test_an_update_that_would_remove_the_filter_is_rejected(release, update):
     with switched_on("22.10", name=release, updates_remove_filters=True):
         async with open_over_grpc("22.10") as (_, conn):
             await conn.create_persistent(ALL, "g", filter=WANTED)
-            if ensures:
-                await conn.ensure_persistent(ALL, "g", CHANGED, filter=WANTED, update=True)
-            else:
-                await conn.update_persistent(ALL, "g", CHANGED)
-            assert len(logged(caplog, f"removes its filter ({WANTED!r})")) == 1
-            assert not await is_filtered(conn)
+            with pytest.raises(ServerError, match=r"has the filter .*'Wanted'.* create the group again"):
+                await UPDATES[update](conn)
+            assert await is_filtered(conn)
             end = await conn.head()
             await conn.delete_persistent(ALL, "g")
             await conn.create_persistent(ALL, "g", CHANGED.replace(start_from=end), filter=WANTED)
             assert await is_filtered(conn)
+            await UPDATES["ensure"](conn)
 
 
 @pytest.mark.parametrize("release", ["22.10.4", "22.10.30", "23.10.0"])
@@ -49,10 +57,10 @@ async def test_other_releases_cause_no_warning(caplog, release):
             await conn.create_persistent(ALL, "g", filter=WANTED)
             await conn.update_persistent(ALL, "g", CHANGED)
             assert await is_filtered(conn)
-    assert not logged(caplog, "removes")
+    assert not logged(caplog, "remove a filter")
 
 
-async def test_only_an_update_that_may_remove_a_filter_causes_a_warning(caplog):
+async def test_a_group_without_a_filter_is_updated(caplog):
     with switched_on("22.10", name="22.10.3", updates_remove_filters=True):
         async with open_over_grpc("22.10") as (_, conn):
             for stream in (ALL, "s"):
@@ -60,10 +68,10 @@ async def test_only_an_update_that_may_remove_a_filter_causes_a_warning(caplog):
                 await conn.update_persistent(stream, "plain", CHANGED)
             for _ in range(2):
                 await conn.ensure_persistent(ALL, "g", filter=WANTED, update=True)
-            assert not logged(caplog, "removes")
+            assert not logged(caplog, "remove a filter")
             # This user may update a group, but may not see its filter.
-            await conn.update_persistent(ALL, "g", CHANGED, credentials=Credentials("ops", "changeit"))
-            assert logged(caplog, "removes its filter (if it has one)")
+            await conn.update_persistent(ALL, "plain", CHANGED, credentials=OPS)
+            assert logged(caplog, "it is unknown whether group 'plain'")
 
 
 async def ensure_together(conn, group, filters, **options):
