@@ -294,10 +294,32 @@ async def test_a_replaced_checkpoint_of_another_log_is_not_adopted(conn):
 
 
 @pytest.mark.parametrize("replaces", [lambda: "emial", MemoryCheckpoints], ids=["name", "store"])
-async def test_it_warns_if_there_is_nothing_to_replace(conn, caplog, replaces):
-    await settle(Outbox(conn, "mail", Mail(), replaces=replaces()))
+async def test_a_new_environment_has_nothing_to_replace(conn, caplog, replaces):
+    mail = Mail()
+    await settle(*[Outbox(conn, name, Mail(), stream="order-1") for name in ("retired", "sms")])
+    await settle(Outbox(conn, "other", Mail(), stream="order-2"))
+    await order(conn, 0)
+    await order(conn, 0, "order-2")
+    await settle(Outbox(conn, "sms", Mail(), stream="order-1"))
+    await conn.delete_stream("outbox-retired", expected=ANY, hard=True)
+    async with run_listeners(outbox := Outbox(conn, "mail", mail, stream="order-1", replaces=replaces())):
+        await outbox.reached(await order(conn, 1))
+    assert mail.sent == [1]
     (warning,) = logged(caplog, logging.WARNING)
     assert "has found no progress to take over" in warning
+
+
+@pytest.mark.parametrize("source", [{"stream": "order-1"}, {"filter": Filter.by_stream("order-")}], ids=str)
+async def test_a_wrong_previous_name_loses_no_waiting_mail(conn, source):
+    mail = Mail()
+    async with run_listeners(outbox := Outbox(conn, "mail", mail, **source)):
+        await outbox.reached(await order(conn, 0))
+    await order(conn, 1)
+    with pytest.raises(CheckpointError, match=r"replaces='mial'.* pass replaces='mail'"):
+        await settle(Outbox(conn, "email", mail, replaces="mial", **source))
+    assert [await conn.last_number(f"outbox-{name}") for name in ("mial", "email")] == [None, None]
+    await settle(Outbox(conn, "email", mail, replaces="mail", **source))
+    assert mail.sent == [0, 1]
 
 
 async def test_wrong_arguments_are_rejected(conn):

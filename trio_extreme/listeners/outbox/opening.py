@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from trio_extreme.checkpoints.texts import to_text
-from trio_extreme.errors import CheckpointError
+from trio_extreme.errors import AccessDenied, CheckpointError
 from trio_extreme.listeners.outbox.places import find_anchors, find_place, find_waiting
 from trio_extreme.listeners.outbox.record import (
     LISTED,
@@ -44,6 +44,8 @@ class Opening:
                 await self._fit(stored)
             elif stored.name in names or stored.metadata.truncate_before is not None:
                 raise stored.lost()
+        if isinstance(replaces, str) and all(stored.found is None for stored in records):
+            await self._refuse_wrong_name(replaces, names)
         for stored in records:
             while stored.found is None:
                 sibling = next((each.found for each in records if each.found is not None), None)
@@ -51,6 +53,32 @@ class Opening:
             if stored.name not in names:
                 listed = NewEvent.json(LISTED, {"name": stored.name})
                 await source.conn.append(NAMES, listed, credentials=source.credentials)
+
+    async def _refuse_wrong_name(self, replaces: str, names: list[str]) -> None:
+        """Raise if another outbox has waiting events that this one was probably meant to take over.
+
+        A name that does not exist proves nothing, because a program keeps `replaces` in a new environment.
+        """
+        source = self.source
+        for name in names:
+            other = StoredRecord(source.conn, name, source.credentials)
+            try:
+                await other.read()
+                first = await other.read_first_event()
+            except AccessDenied, CheckpointError:
+                # An outbox that is retired, or that this program cannot read, is not its predecessor.
+                continue
+            record = other.found
+            if record is None or (record.stream, record.filter) != (source.stream, source.filter):
+                continue
+            # After a copy, the place in a record belongs to the other log until its outbox has run here.
+            is_of_this_log = first is not None and log_of(first) == record.log
+            if is_of_this_log and (await find_waiting(source, record)).event is not None:
+                raise CheckpointError(
+                    f"{self.who} has replaces={replaces!r}, but there is no such outbox. Outbox {name!r} has the same "
+                    f"stream and filter, and waiting events: to send them, pass replaces={name!r}. If {self.who} is "
+                    "new on this server, remove replaces="
+                )
 
     async def _create(self, stored: StoredRecord, place: Any, replaces: object) -> None:
         source = self.source
@@ -67,8 +95,9 @@ class Opening:
         logger.info("%s is new, and begins at the end of %r", self.who, source.stream)
         if replaces is not None:
             logger.warning(
-                "%s has found no progress to take over from %r. If the previous sender still runs, both send each "
-                "message: stop this release, and correct the name or replaces=",
+                "%s has found no progress to take over from %r. That is normal in a new environment. Otherwise the "
+                "waiting messages of the previous sender are not sent, and while it runs, both send each new message: "
+                'see "If there is nothing to replace" in docs/reference/outboxes.md',
                 *(self.who, replaces),
             )
 
