@@ -127,6 +127,13 @@ def test_a_mirror_follows_deletions_recreations_and_metadata(server, target, tra
             mirror()
 
 
+def test_the_first_restore_to_a_mirror_applies_a_deletion(server, target, transfer):
+    server.append("cart", *numbered(2))
+    assert transfer(streams="cart").code == 0
+    server.delete("cart", hard=False)
+    assert (transfer(*MIRROR).code, data(target, "cart")) == (0, [])
+
+
 def test_a_renumbered_mirror_is_rejected(server, target, transfer):
     server.append("cart", *numbered(3))
     update(server, "cart", truncate_before=1)
