@@ -1,4 +1,4 @@
-"""Does what the manual warns against, checks that the stated damage follows, and repairs it as the manual says."""
+"""Does what the manual warns against, checks the stated error or result, and follows the manual's remedy."""
 
 from functools import partial
 
