@@ -122,12 +122,11 @@ def test_closed_output_reports_how_many_links_were_appended(cli, server, broken_
 
 
 @pytest.mark.parametrize("server_options", [{"projections": True}])
-def test_a_replay_into_the_events_own_category_is_rejected(admin, server):
+@pytest.mark.parametrize(("to", "warnings", "times"), [("people-retried", 1, 2), ("retried-people", 0, 1)])
+def test_a_replay_into_the_events_own_category_warns_once(admin, server, to, warnings, times):
     server.append("people-1", NewEvent("Created"), NewEvent("Moved"))
     server.append("parked-people", NewEvent("$>", b"0@people-1"), NewEvent("$>", b"1@people-1"))
-    assert admin("watch $ce-people --from start --count 2").code == 0
-    admin("parked parked-people replay 0-1 --to people-retried").assert_fails(1, "such as retried-people")
-    assert admin("parked parked-people replay 0-1 --to retried-people").code == 0
+    assert admin(f"parked parked-people replay 0-1 --to {to}").err.count("such as retried-people") == warnings
     server.append("people-2", NewEvent("Last"))
-    expected = [("Created",), ("Moved",), ("Last",)]
+    expected = [("Created",), ("Moved",)] * times + [("Last",)]
     assert admin(f"watch $ce-people --from start --count {len(expected)}").values("type") == expected
