@@ -12,6 +12,7 @@ from sqlalchemy import NullPool, create_engine
 from sqlalchemy.orm import sessionmaker
 from trio.testing import MockClock
 
+import trio_extreme
 from tests.bridge.conftest import server, settings
 from tests.sessions.sweep import default_ctrl_c
 from tests.support.apis import each_api, handle_until
@@ -198,17 +199,34 @@ def test_a_retry_starts_afresh(play, path, on_error):
 
 @each_api
 @pytest.mark.parametrize("atomic", [False, True])
-def test_caught_up_a_patch_and_clear_start_afresh_and_leave_nothing(play, path, atomic):
+def test_a_patch_and_clear_start_afresh_and_leave_nothing(play, path, atomic):
     @play
     async def _(billing):
         face, note = billing.face, billing.face.function(billing.note)
-        listener = billing.listener(billing.handler(), checkpoints=SqliteCheckpoints(path), caught_up=note)
+        listener = billing.listener(billing.handler(), checkpoints=SqliteCheckpoints(path))
         async with face.block(face.module.run_listeners(listener)):
-            await until(face, lambda: billing.found)
             await face.do(listener.reached(await billing.append()))
             await face.do(listener.patch(billing.handler(), atomic=atomic))
         await face.do(listener.rebuild(note))
         await billing.check(2 * EVENTS)
+
+
+@each_api
+def test_only_on_trio_do_handlers_start_with_the_variables_that_caught_up_has_set(play):
+    @play
+    async def _(billing):
+        async def caught_up():
+            billing.found.append(user.get())
+            user.set("live")
+
+        face = billing.face
+        note = face.function(billing.note)
+        listener = billing.listener(note, checkpoints=MemoryCheckpoints(), caught_up=face.function(caught_up))
+        async with face.block(face.module.run_listeners(listener)):
+            await until(face, lambda: billing.found)
+            await face.do(listener.reached(await billing.append()))
+        later = "live" if face.module is trio_extreme else "service"
+        assert (billing.found, user.get()) == (["service"] + [later] * EVENTS, "service")
 
 
 async def without_checkpoint(billing, kind, handle, **options):
