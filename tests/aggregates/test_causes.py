@@ -138,7 +138,6 @@ async def test_metadata_takes_ids_and_times_and_is_otherwise_stored_as_given(con
         (None, {"purpose": "fee"}, "needs cause="),
         (None, {"purpose": "fee", "cause": cause(), "id": "x"}, "and no id="),
         (None, {"purpose": ""}, "needs cause="),
-        (None, {"cause": cause()}, "needs a purpose="),
         (None, {"purpose": 1, "cause": cause()}, "purpose must be a string"),
         (None, {"cause": cause(), "purpose": "fee", "metadata": [1]}, "metadata must be a dict or None, not list"),
         (dict, {"metadata": "text"}, "metadata must be a dict or None, not str"),

@@ -3,12 +3,15 @@
 import json
 import re
 from contextlib import suppress
+from contextvars import Context
 from dataclasses import dataclass
 from functools import partial
 from uuid import UUID
 
 import pytest
 import trio
+from sqlalchemy import NullPool, create_engine
+from sqlalchemy.orm import sessionmaker
 
 from tests.bridge.conftest import server, settings
 from tests.support.accounts import cause, warnings_in
@@ -18,8 +21,10 @@ from tests.support.pages import read_page
 from tests.support.upgrade_steps import code_in_step
 from trio_extreme import (
     ALL,
+    START,
     STOP,
     Aggregates,
+    DeadLetter,
     EventTypes,
     Filter,
     Handlers,
@@ -28,11 +33,14 @@ from trio_extreme import (
     MemoryCheckpoints,
     NewEvent,
     Park,
+    PersistentSettings,
     Retry,
     Skip,
     SqliteCheckpoints,
+    blocking,
     run_listeners,
 )
+from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints
 
 __all__ = ["server", "settings"]
 
@@ -202,7 +210,7 @@ async def test_concurrent_uses_raise(conn, shares_object):
                 nursery.start_soon(partial(each.decide, "a", book(1), cause=event, purpose="fee"))
 
     accounts = ledger(conn)
-    with pytest.RaisesGroup(pytest.RaisesExc(InvalidArgument, match=USED)):
+    with pytest.raises(InvalidArgument, match=USED):
         await deliver(conn, handle)
     assert await accounts.load("a") == ([1], 0)
 
@@ -241,9 +249,7 @@ async def test_a_loop_over_recipients_raises_outside_a_listener_too(face, settin
     async with opened(face, settings) as conn:
         accounts = ledger(conn, face.module.Aggregates)
         assert [(await pay_to("ana"))[0].is_repeat for _ in range(2)] == [False, True]
-        with pytest.raises(
-            InvalidArgument, match="purpose='salary' was already used with this cause for stream 'firm'"
-        ):
+        with pytest.raises(RuntimeError, match="purpose='salary' was already used with this cause for stream 'firm'"):
             await pay_to("ben")
 
 
@@ -270,6 +276,107 @@ async def test_the_remedies_of_the_manual_pay_nobody_twice(conn, first):
     for _ in range(2):
         await deliver(conn, remedy)
     assert [(await accounts.load(name))[0] for name in ["account-firm", *staff]] == [[-10, -10], [10], [10]]
+
+
+# --- neither mistake is taken for a rejection
+
+MISTAKES = {"missing": ([None], [""]), "twice": (["line", "line"], ["line", "line:1"])}
+"""The purposes of a handler's commands, before and after the remedy."""
+
+COMPLAINT = f"needs a purpose=|{USED}"
+
+
+async def test_outside_a_listener_a_missing_purpose_is_no_value_error(conn):
+    accounts = ledger(conn)
+    with pytest.raises(RuntimeError, match="needs a purpose="), suppress(ValueError):
+        await accounts.decide("a", book(1), cause=cause())
+    await accounts.decide("a", book(1), cause=cause(), purpose="")
+    assert await accounts.load("a") == ([1], 0)
+
+
+@grpc_only
+@each_api
+@pytest.mark.parametrize("mistake", MISTAKES)
+@pytest.mark.parametrize("caught", [ValueError, Exception])
+@pytest.mark.parametrize("kind", ["skip", "dead letters", "batch", "group"])
+@in_face
+async def test_a_mistake_stops_a_listener_that_catches_errors_and_the_remedy_loses_nothing(
+    face, settings, tmp_path, *, mistake, caught, kind
+):
+    async def charge(event, *_):
+        called.append(event.number)
+        try:
+            for purpose in purposes:
+                await face.do(accounts.decide("a", book(event.number), cause=event, purpose=purpose))
+        except caught:
+            with suppress(caught):
+                await face.do(accounts.decide("rejections", book(event.number), cause=event, purpose="rejection"))
+        return STOP if event.number == 2 else None
+
+    api, called = face.module, []
+    async with opened(face, settings) as conn:
+        accounts, handlers = ledger(conn, api.Aggregates), api.Handlers()
+        handlers.on("Placed")(face.function(charge))
+        await face.do(conn.append("orders", [NewEvent("Placed") for _ in range(3)]))
+        if kind == "group":
+            await face.do(conn.ensure_persistent("orders", "g", PersistentSettings(start_from=START)))
+            listener = api.GroupListener(conn, "orders", "g", handlers)
+        else:
+            options = {"skip": {"on_error": Skip()}, "dead letters": {"on_error": DeadLetter()}, "batch": {"batch": 9}}
+            listener = api.Listener(
+                conn, "orders", handlers, checkpoints=SqliteCheckpoints(tmp_path / "db"), **options[kind]
+            )
+        purposes, remedy = MISTAKES[mistake]
+        with pytest.raises(InvalidArgument, match=COMPLAINT):
+            await face.do(listener.run())
+        assert called == [0]
+        purposes = remedy
+        await face.do(listener.run())
+        assert sorted((await face.do(accounts.load("a")))[0]) == sorted([0, 1, 2] * len(remedy))
+        assert (await face.do(accounts.load("rejections")))[0] == []
+
+
+@grpc_only
+def test_a_batch_of_a_framework_ends_at_a_mistake_that_was_caught(settings, tmp_path):
+    def charge(event, _):
+        called.append(event.number)
+        with suppress(RuntimeError):
+            accounts.decide("a", book(1), cause=event)
+
+    called, handlers = [], blocking.Handlers()
+    handlers.on("Placed")(charge)
+    store = SqlAlchemyCheckpoints(sessionmaker(create_engine(f"sqlite:///{tmp_path / 'db'}", poolclass=NullPool)))
+    with blocking.open_connection(settings) as conn:
+        accounts = ledger(conn, blocking.Aggregates)
+        conn.append("orders", [NewEvent("Placed") for _ in range(3)])
+        with pytest.raises(InvalidArgument, match=COMPLAINT):
+            blocking.Listener(conn, "orders", handlers, checkpoints=store, batch=9).run()
+    assert called == [0]
+
+
+async def test_a_mistake_stops_a_handler_that_passes_a_list_on_and_catches_errors(conn):
+    async def handle(event):
+        with suppress(ValueError):
+            await handlers([event])
+
+    handlers = Handlers()
+    handlers.on("Placed")(lambda event: ledger(conn).decide("a", book(1), cause=event))
+    with pytest.raises(InvalidArgument, match=COMPLAINT):
+        await deliver(conn, handle)
+
+
+@grpc_only
+def test_a_missing_purpose_is_not_skipped_if_the_command_lacks_the_context_of_its_handler(settings):
+    def charge(event):
+        if event.number == 0:
+            Context().run(accounts.decide, "a", book(1), cause=event)
+        return STOP
+
+    with blocking.open_connection(settings) as conn:
+        accounts = ledger(conn, blocking.Aggregates)
+        conn.append("orders", [NewEvent("Placed"), NewEvent("Placed")])
+        with pytest.raises(InvalidArgument, match=COMPLAINT):
+            blocking.Listener(conn, "orders", charge, checkpoints=MemoryCheckpoints(), on_error=Skip()).run()
 
 
 # --- what is no second use
@@ -324,8 +431,9 @@ async def test_the_upgrade_step_for_a_retry_loop_applies_the_command_once(conn, 
 @grpc_only
 @each_api
 @pytest.mark.parametrize("depth", [1, 2])
+@pytest.mark.parametrize("stream", ["earlier", "inner"])
 @in_face
-async def test_a_nested_command_is_sent_again_after_a_conflict_and_still_counts_as_a_use(face, settings, depth):
+async def test_a_nested_command_is_sent_again_after_a_conflict_and_still_counts_as_a_use(face, settings, depth, stream):
     async def nest(level, _):
         if level < depth:
             await face.do(accounts.decide(f"level-{level}", face.function(partial(nest, level + 1))))
@@ -338,18 +446,16 @@ async def test_a_nested_command_is_sent_again_after_a_conflict_and_still_counts_
     async def handle(_):
         await face.do(accounts.decide("earlier", book(1), id="x"))
         await nest(0, None)
-        for stream in "earlier", "inner":
-            with pytest.raises(InvalidArgument, match=USED):
-                await face.do(accounts.decide(stream, book(2), id="x"))
+        await face.do(accounts.decide(stream, book(2), id="x"))
         return STOP
 
     results = []
     async with opened(face, settings) as conn:
         accounts = ledger(conn, face.module.Aggregates)
         await face.do(conn.append("orders", NewEvent("Placed")))
-        await face.do(
-            face.module.Listener(conn, "orders", face.function(handle), checkpoints=MemoryCheckpoints()).run()
-        )
+        listener = face.module.Listener(conn, "orders", face.function(handle), checkpoints=MemoryCheckpoints())
+        with pytest.raises(InvalidArgument, match=f"{USED} id='x' for stream '{stream}'"):
+            await face.do(listener.run())
     assert [result.is_repeat for result in results] == [False, True]
 
 

@@ -16,9 +16,8 @@ from collections.abc import Collection, Iterator
 from typing import NamedTuple, NoReturn
 
 from trio_extreme.aggregates.turns import Turn
-from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.events import RecordedEvent
-from trio_extreme.model.handler_calls import handler_call
+from trio_extreme.model.handler_calls import handler_call, refuse_command
 
 _MAX_RECENT = 32
 """Few, because each keeps its cause, and an event keeps its whole page in memory."""
@@ -39,7 +38,7 @@ class Use(NamedTuple):
 
 
 def check_unused(use: Use, streams: Collection[str]) -> None:
-    """Raise `InvalidArgument` if the running call of a handler has used this purpose or id for one of these streams."""
+    """Raise `UnusableCommand` if the running call of a handler has used this purpose or id for one of these streams."""
     commands, delivery = handler_call.get().commands or {}, use.delivery
     for stream in streams:
         earlier = commands.get((stream, use.identity))
@@ -63,7 +62,7 @@ class Uses:
         self._recent: deque[Use] = deque(maxlen=_MAX_RECENT)
 
     def add(self, use: Use, turn: Turn, stored_in: Collection[str], *, is_repeat: bool) -> None:
-        """Record a command whose events are in the streams `stored_in`. Raises `InvalidArgument` for a second use."""
+        """Record a command whose events are in the streams `stored_in`. Raises `UnusableCommand` for a second use."""
         call = handler_call.get()
         if not stored_in:
             return
@@ -98,7 +97,7 @@ def _name(use: Use) -> str:
 
 def _refuse(use: Use, finding: str) -> NoReturn:
     for_batches = " If several events of a batch have this id, pass each event as cause=." if use.cause is None else ""
-    raise InvalidArgument(
+    refuse_command(
         f"{finding}, so this command would be dropped as a duplicate. Give this command and each later one its own "
         f"{'id' if use.has_id else 'purpose'}=. Do not change the first command, even in a loop, or it is applied "
         f"twice.{for_batches} To retry a handler, use on_error=Retry(…) instead of a loop. See "
