@@ -1,4 +1,4 @@
-"""Follows the changelog's step for groups while a replica of 0.14 still runs."""
+"""Follows the step of docs/upgrading.md for groups while a replica of 0.14 still runs."""
 
 import sys
 
