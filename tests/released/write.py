@@ -414,6 +414,37 @@ async def store_setup_runs_in_postgres(folder):
         await dump(server, folder / "setup.sql")
 
 
+async def fill_table(conn, folder, name, table, *, stop_at):
+    """Run a listener until an event. Each call has its own store, so the checkpoints of other names count as unused."""
+
+    async def handle(event, db):
+        await db.execute(f"INSERT INTO {table} VALUES (?)", [event.number])  # noqa: S608 - our names
+        return trio_extreme.STOP if event.number == stop_at else None
+
+    setup = "CREATE TABLE IF NOT EXISTS sales (n INTEGER); CREATE TABLE IF NOT EXISTS bills (n INTEGER)"
+    store = SqliteCheckpoints(folder / "first-pass.db", setup=setup)
+    with trio.fail_after(TIMEOUT):
+        await Listener(conn, "orders", handle, checkpoints=store, name=name).run()
+
+
+async def store_first_pass(folder):
+    """Leave a new listener halfway to an unused checkpoint, so that its check for a rename is unfinished."""
+    async with opened(folder / "first-pass-source.db", "26.1") as (_, conn):
+        await conn.append("orders", [NewEvent("Placed") for _ in range(6)])
+        await fill_table(conn, folder, "retired", "sales", stop_at=4)
+        await fill_table(conn, folder, "billing", "bills", stop_at=2)
+
+
+async def store_standard_projections(folder):
+    """Leave a standard projection with another query and a new epoch, and one that an update has faulted."""
+    async with opened(folder / "standard.db", "26.1") as (node, conn), open_admin(node.settings) as admin:
+        await conn.append("eu.pay.1", NewEvent("Paid"))
+        await admin.ensure_projection("$by_category", "last\n.", reset=True)
+        with pytest.raises(trio_extreme.ProjectionFaulted):
+            await admin.update_projection("$stream_by_category", "middle\n.")
+        await node.wait_for_projections()
+
+
 @dataclass
 class Lent:
     day: int
@@ -629,36 +660,23 @@ async def write_formats_of_0_15(folder):
             await store(folder)
 
 
-async def write_record_of_setup(folder):
-    if "configure" in signature(SqliteCheckpoints).parameters:
-        await store_setup_runs(folder)
-        await store_setup_runs_in_postgres(folder)
-
-
-async def write_format_5(folder):
+async def write_formats_of_0_16(folder):
     if hasattr(Listener, "accept_gaps"):
         await store_gaps(folder)
         await store_key_samples(folder)
-
-
-async def write_deadlines(folder):
-    if hasattr(trio_extreme, "Deadlines"):
-        await store_deadlines(folder)
-
-
-async def write_outbox(folder):
-    if hasattr(trio_extreme, "Outbox"):
+        await store_first_pass(folder)
+        await store_setup_runs(folder)
+        await store_setup_runs_in_postgres(folder)
+        await store_standard_projections(folder)
         await store_outbox(folder)
+        await store_deadlines(folder)
 
 
 async def write(folder):
     is_since_0_4 = hasattr(getattr(trio_extreme, "Aggregates", None), "decide_with")
     is_since_0_9 = hasattr(Listener, "catch_up")
     await write_formats_of_0_15(folder)
-    await write_format_5(folder)
-    await write_outbox(folder)
-    await write_deadlines(folder)
-    await write_record_of_setup(folder)
+    await write_formats_of_0_16(folder)
     if hasattr(trio_extreme, "Aggregates"):
         async with opened(folder / "commands.db", "26.1") as (_, conn):
             await deposit(conn, 30)
