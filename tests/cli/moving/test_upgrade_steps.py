@@ -19,6 +19,7 @@ import pytest
 
 from tests.cli.moving.translating import shop, translate
 from tests.cli.shell import numbered
+from tests.support.bridge_apis import wait_until
 from tests.support.copying import read
 from tests.support.moves import settle, use
 from tests.support.postgres import dsn, postgres
@@ -82,12 +83,24 @@ def test_a_repeated_translation_includes_the_versions(translate, shop, target):
 
 
 def test_an_older_group_gets_its_checkpoint_after_one_event(admin, server):
+    def handle_new_event(conn):
+        conn.append("orders", NewEvent("Placed"))
+        with conn.subscribe_persistent("orders", "mail") as events:
+            events.ack(event := next(events))
+        return event.number
+
     older = PersistentSettings(start_from=0, checkpoint_min_count=10, max_retry_count=3)
     server.call(lambda conn: conn.create_persistent("orders", "mail", older))
     (command,) = code_in_step("was created with an earlier release")
     assert admin(command.removeprefix("trio-extreme ").replace("STREAM GROUP", "orders mail")).code == 0
     with blocking.open_admin(server.admin_url) as manager:
         assert manager.group("orders", "mail").settings == older.replace(checkpoint_min_count=1)
+    with blocking.fail_after(PATIENCE), blocking.open_connection(server.admin_url) as conn:
+        assert handle_new_event(conn) == 0
+        wait_until(lambda: conn.last_number("$persistentsubscription-orders::mail-checkpoint") is not None)
+    server.restart()
+    with blocking.fail_after(PATIENCE), blocking.open_connection(server.admin_url) as conn:
+        assert handle_new_event(conn) == 1
 
 
 @pytest.mark.parametrize("server_options", [{"users": USERS}])
