@@ -109,6 +109,7 @@ async def test_partitions_upgrade_unchanged_and_roll_back_with_the_value(old, ur
     await listen(**options)
     assert applied(dsn) == list(range(8))
     await lend_four(url)
+    query(dsn, *[code for code in code_in_step("You go back to 0.15") if "split_part" in code])
     query(dsn, *[code for code in code_in_step("You go back to 0.14") if "regexp_replace" in code])
     await old.call(listen, **options | {argument: member.value})
     assert applied(dsn) == list(range(12))
