@@ -31,7 +31,10 @@ url, kind, place = sys.argv[1:]
 if kind == "SqlAlchemyCheckpoints":
     from sqlalchemy import create_engine
     from trio_extreme.checkpoints.sqlalchemy import SqlAlchemyCheckpoints
-    store = SqlAlchemyCheckpoints(create_engine(place))
+    engine = create_engine(place)
+    # In 0.15, concurrent first logins can fail, because SQLAlchemy does not know the server's version yet.
+    engine.connect().close()
+    store = SqlAlchemyCheckpoints(engine)
 else:
     store = getattr(trio_extreme, kind)(place)
 sources = [("a;b=c", None), ("links", None), (ALL, None), (ALL, Filter.by_stream("a;"))]
