@@ -294,3 +294,23 @@ def test_listeners_that_have_shared_a_row_are_correct_after_a_new_name_and_rebui
                 model(table, name).until_at(3)
             rebuild(table, name)
             assert sorted(shop.query(f"SELECT * FROM {table}")) == [(0,), (1,), (2,), (3,)]  # noqa: S608 - our own
+
+
+def test_listeners_that_start_together_wait_for_the_first_login(settings, shop, mariadb, monkeypatch):
+    def initialize_slowly(connection):
+        time.sleep(0.5)  # Meanwhile, the other listeners could log in.
+        initialize(connection)
+
+    def handle(event, db):
+        db.execute(text("INSERT INTO seen VALUES (:number)"), {"number": event.number})
+
+    engine = create_engine(mariadb.url.replace("mysql://", "mysql+pymysql://"), poolclass=NullPool)
+    initialize = engine.dialect.initialize
+    monkeypatch.setattr(engine.dialect, "initialize", initialize_slowly)
+    shop.append(1)
+    with blocking.open_connection(settings) as conn:
+        stores = {name: SqlAlchemyCheckpoints(engine) for name in "abcd"}
+        listeners = [blocking.Listener(conn, "people", handle, checkpoints=stores[name], name=name) for name in stores]
+        with blocking.run_listeners(*listeners) as running:
+            running.settle()
+    assert shop.rows() == [0] * 4
