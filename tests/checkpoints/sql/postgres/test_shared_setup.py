@@ -1,7 +1,12 @@
-"""The listeners of a store that start together share one self-test and one transaction of `setup`."""
+"""The listeners of a store that start together share one self-test and one transaction of `setup`.
 
+Different stores share the lock of `setup`, unless they change something.
+"""
+
+from contextlib import contextmanager
 from itertools import cycle
 
+import psycopg
 import pytest
 import trio
 
@@ -9,12 +14,19 @@ from tests.support.listening import Seen, listen
 from tests.support.postgres import query
 from tests.support.postgres_relay import Relay, _chunks, relaying
 from trio_extreme import InvalidArgument, PostgresCheckpoints, ReadModelVersion, run_listeners
+from trio_extreme.checkpoints.sql.postgres.locks import lock_key
 
 pytestmark = pytest.mark.postgres
 
 SETUP = "CREATE TABLE IF NOT EXISTS runs (n int); INSERT INTO runs VALUES (1)"
 NAMES = ["a", "b", "c", "d", "e"]
 """Any of them can be the first to connect, and so run `setup` for the others."""
+VERSION = ReadModelVersion("sales", "1")
+REQUESTS = "SELECT mode FROM pg_locks WHERE locktype = 'advisory' AND NOT granted"
+HOLDERS = """
+    SELECT pid FROM pg_locks
+    WHERE granted AND (classid, objid) IN (SELECT classid, objid FROM pg_locks WHERE NOT granted)
+"""
 
 
 class Requests(Relay):
@@ -51,6 +63,20 @@ async def together(function, names=NAMES):
     return results
 
 
+async def until(condition):
+    with trio.fail_after(30):
+        while not condition():  # noqa: ASYNC110 - the database has no event for it
+            await trio.sleep(0.01)
+
+
+@contextmanager
+def holding_setup_lock(dsn, *, shared=False):
+    """Hold the lock of `setup` as another replica does, until the yielded connection is closed."""
+    with psycopg.connect(dsn, autocommit=True) as gate:
+        gate.execute(f"SELECT pg_advisory_lock{'_shared' * shared}(%s)", [lock_key("setup")])
+        yield gate
+
+
 async def start(dsn, setup=SETUP, names=NAMES):
     """Connect as a new process does, and return the number of rows that `setup` has inserted."""
     await together(PostgresCheckpoints(dsn, setup=setup).load, names)
@@ -61,20 +87,27 @@ async def start(dsn, setup=SETUP, names=NAMES):
 @pytest.mark.parametrize("model", [None, ReadModelVersion("sales", "1")], ids=["plain", "version"])
 async def test_the_round_trips_of_a_start(conn, dsn, count, model):
     # The first start, and a restart. Each count ends at the listener's lock.
-    for longest in (92, 53) if model is None else (110, 67):
+    for longest in (62, 45) if model is None else (70, 52):
         with relaying(dsn, Requests()) as relay:
             store = PostgresCheckpoints(relay.dsn, setup=SETUP, version=model, timeout=600)
             listeners = [listen(conn, Seen(), checkpoints=store, name=str(name)) for name in range(count)]
             async with run_listeners(*listeners):
                 trips = [
-                    next(index for index, trip in enumerate(requests) if b"pg_try_advisory_lock(" in trip)
+                    next(index for index, trip in enumerate(requests) if b"THEN 'taken'" in trip)
                     for requests in relay.connections[:count]
                 ]
         assert relay.count(b"SAVEPOINT test") == 1
         assert relay.count(b"pg_advisory_xact_lock") == 1
-        first, *rest = sorted(trips, reverse=True)
-        assert first <= longest
-        assert max(rest, default=0) <= (11 if model is None else 15)
+        # The self-test and `setup` can be on different connections.
+        assert sum(trips) <= longest + (count - 1) * (10 if model is None else 14)
+
+
+async def test_a_listener_has_set_its_timeouts_when_the_setup_of_another_ends(dsn):
+    with relaying(dsn, Requests()) as relay, holding_setup_lock(dsn) as gate:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(together, PostgresCheckpoints(relay.dsn, setup=SETUP).load)
+            await until(lambda: relay.count(b"idle_session_timeout") == len(NAMES))
+            gate.close()
 
 
 @pytest.mark.parametrize(
@@ -172,3 +205,75 @@ async def test_each_listener_of_a_version_without_tables_is_checked(dsn):
     setup = "CREATE TABLE IF NOT EXISTS public.runs (n int)"
     store = PostgresCheckpoints(dsn, setup=setup, version=ReadModelVersion("sales", "1"))
     assert await together(load) == dict.fromkeys(NAMES) | dict.fromkeys("bcd", True)
+
+
+async def load_anew(dsn, name="a", setup=SETUP, version=VERSION, **options):
+    """Connect as a new process does."""
+    with trio.fail_after(30):
+        await PostgresCheckpoints(dsn, setup=setup, version=version, timeout=600, **options).load(name)
+
+
+async def test_the_round_trips_of_a_version_under_the_lock(dsn):
+    # The first start, and a restart.
+    for most in 29, 11:
+        with relaying(dsn, Requests()) as relay:
+            await load_anew(relay.dsn)
+        (trips,) = relay.connections
+        first = next(index for index, trip in enumerate(trips) if b"pg_advisory_xact_lock" in trip)
+        last = max(index for index, trip in enumerate(trips) if b"COMMIT" in trip or b"pg_advisory_unlock" in trip)
+        assert len(trips[first : last + 1]) <= most
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{}, {"version": None}, {"setup": ""}, {"configure": "PREPARE runs AS TABLE runs"}],
+    ids=["version", "plain", "no setup", "configure"],
+)
+async def test_a_restart_does_not_wait_for_another_restart(dsn, options):
+    await load_anew(dsn, **options)
+    with holding_setup_lock(dsn, shared=True):
+        await load_anew(dsn, **options)
+
+
+async def test_a_restart_waits_for_a_running_setup(dsn):
+    await load_anew(dsn)
+    with holding_setup_lock(dsn) as gate:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(load_anew, dsn)
+            await until(lambda: query(dsn, REQUESTS) == [("ShareLock",)])
+            gate.close()
+
+
+@pytest.mark.parametrize(
+    ("damage", "options", "runs"),
+    [
+        pytest.param("DROP SCHEMA sales_v1 CASCADE", {}, 1, id="schema"),
+        pytest.param("DROP TABLE sales_v1.runs, sales_v1.trio_extreme_checkpoints", {}, 1, id="table"),
+        pytest.param("COMMENT ON SCHEMA sales_v1 IS NULL", {}, 1, id="trace"),
+        pytest.param(None, {"name": "b"}, 1, id="record"),
+        pytest.param(None, {"setup": f"{SETUP};"}, 2, id="setup"),
+        pytest.param(None, {"setup": f"{SETUP};", "configure": "PREPARE runs AS TABLE runs"}, 2, id="configure"),
+    ],
+)
+async def test_each_change_waits_for_the_exclusive_lock(dsn, damage, options, runs):
+    await load_anew(dsn)
+    if damage:
+        query(dsn, damage)
+    with holding_setup_lock(dsn, shared=True) as gate:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(lambda: load_anew(dsn, **options))
+            await until(lambda: query(dsn, REQUESTS) == [("ExclusiveLock",)])
+            # Two sessions that kept their shared locks would deadlock.
+            assert query(dsn, HOLDERS) == [(gate.info.backend_pid,)]
+            gate.close()
+    assert query(dsn, "SELECT count(*) FROM sales_v1.runs") == [(runs,)]
+    # Nothing is left to be done.
+    with holding_setup_lock(dsn, shared=True):
+        await load_anew(dsn, **options)
+
+
+async def test_versions_that_start_together_create_a_shared_object_once(dsn):
+    setup = f"{SETUP}; CREATE SCHEMA IF NOT EXISTS common; CREATE TABLE IF NOT EXISTS common.rates (n int)"
+    # Each version has two replicas.
+    await together(lambda name: load_anew(dsn, setup=setup, version=ReadModelVersion(name, "1")), "abcdabcd")
+    assert [query(dsn, f"TABLE {name}_v1.runs") for name in "abcd"] == [[(1,)]] * 4

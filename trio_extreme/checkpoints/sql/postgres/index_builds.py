@@ -13,8 +13,8 @@ check, so `setup` runs only if the build does not wait, or has that check behind
 from typing import NamedTuple
 
 from trio_extreme.checkpoints.drivers.base import Connection
+from trio_extreme.checkpoints.sql.postgres.batches import fetch_if_allowed
 from trio_extreme.checkpoints.sql.postgres.setup_retries import SetupGaveWay
-from trio_extreme.checkpoints.sql.postgres.tables import fetch_if_allowed
 from trio_extreme.checkpoints.sql.tokens import names_in
 
 LIMIT = 0.001
@@ -63,16 +63,15 @@ def give_way_to_builds(connection: Connection, setup: str) -> str | None:
     mentioned = {build.pid: build for build in reachable if build.table.lower() in names}
     if not mentioned:
         return None
-    for (pid,) in fetch_if_allowed(connection, _BEFORE_DEADLOCK_CHECK):
+    for (pid,) in fetch_if_allowed(connection, (_BEFORE_DEADLOCK_CHECK,))[0]:
         if pid in mentioned:
             raise SetupGaveWay(setup, mentioned[pid].describe())
     return mentioned[min(mentioned)].describe()
 
 
 def _list_builds(connection: Connection) -> list[_Build]:
-    builds = [_Build(*row) for row in fetch_if_allowed(connection, _OF_TABLES)]
-    if not builds:
+    (rows,) = fetch_if_allowed(connection, (_OF_TABLES,))
+    if not rows:
         return []
-    builds += [_Build(*row) for row in fetch_if_allowed(connection, _OF_PARENTS)]
-    harmless = {pid for (pid,) in fetch_if_allowed(connection, _VACUUMS)}
-    return [build for build in builds if build.pid not in harmless]
+    of_parents, harmless = fetch_if_allowed(connection, (_OF_PARENTS,), (_VACUUMS,))
+    return [build for build in map(_Build._make, rows + of_parents) if (build.pid,) not in harmless]

@@ -7,7 +7,8 @@ it undoes SET LOCAL, and drops a table that has ON COMMIT DROP.
 import re
 
 from trio_extreme.checkpoints.drivers.base import Connection
-from trio_extreme.checkpoints.sql.postgres import configure, tables
+from trio_extreme.checkpoints.sql.postgres import configure
+from trio_extreme.checkpoints.sql.postgres.batches import fetch_if_allowed
 from trio_extreme.checkpoints.sql.setup_runs import changes_connection
 
 _NAMED_SETTINGS = """
@@ -69,12 +70,11 @@ class SessionChanges:
 
     def _read(self) -> dict[str, str]:
         connection = self._connection
-        settings = tables.fetch_if_allowed(connection, _SETTINGS, self._words)
+        settings, objects = fetch_if_allowed(connection, (_SETTINGS, self._words), (_TEMPORARY_OBJECTS,))
         if not settings:
             # This role may not read `pg_settings`.
             shown = [(name, value) for name, value, _ in connection.fetch("SHOW ALL") if "." not in name]
             settings = [each for each in shown if each[0] != "transaction_isolation"]
             settings += connection.fetch(_NAMED_SETTINGS, self._words)
         state = {f"the setting {name}": value for name, value in settings}
-        objects = tables.fetch_if_allowed(connection, _TEMPORARY_OBJECTS)
         return state | {f"the temporary {name}": "" for (name,) in objects}

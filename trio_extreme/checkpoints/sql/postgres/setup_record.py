@@ -5,12 +5,14 @@ with that table, whereas a table of its own would outlast `pg_restore --clean` o
 """
 
 from collections.abc import Collection
+from typing import NamedTuple
 
 from trio_extreme.checkpoints.drivers.base import Connection
 from trio_extreme.checkpoints.drivers.checkpoint_facts import Table
 from trio_extreme.checkpoints.sql.errors import NO_LOCK, NO_PRIVILEGE, classify, code_of
 from trio_extreme.checkpoints.sql.postgres import tables
-from trio_extreme.checkpoints.sql.setup_runs import SetupRuns
+from trio_extreme.checkpoints.sql.postgres.batches import UNDO, attempt, fetch_if_allowed
+from trio_extreme.checkpoints.sql.setup_runs import SetupRuns, checksum_of
 from trio_extreme.checkpoints.sql.tokens import names_in
 
 _COMMENT = """
@@ -19,7 +21,7 @@ _COMMENT = """
 """
 # Only the table's owner may write a comment. After SET ROLE in `configure`, that is the role that has logged in.
 _OWNER = """
-    SELECT current_setting('role'), CAST(pg_get_userbyid(relowner) AS text), quote_literal(CAST(%s AS text))
+    SELECT current_setting('role'), CAST(pg_get_userbyid(relowner) AS text)
     FROM pg_class WHERE oid = CAST(%s AS bigint) AND pg_has_role(session_user, relowner, 'MEMBER')
         AND current_setting('transaction_read_only') = 'off'
 """
@@ -39,34 +41,44 @@ _OBJECTS = """
 # `setup` may hold locks meanwhile, so the search for rows must be short.
 _BE_SHORT = "SELECT set_config('lock_timeout', '1', true), set_config('statement_timeout', '1000', true)"
 _TIMED_OUT = "57014"
+_OBSTACLES = (NO_LOCK, NO_PRIVILEGE, _TIMED_OUT)
 
 
-def load(connection: Connection, table: Table) -> SetupRuns | None:
-    """Return the record, or None if this role may not read comments."""
-    rows = tables.fetch_if_allowed(connection, _COMMENT, table.id)
-    return SetupRuns(rows[0][0]) if rows else None
+class Survey(NamedTuple):
+    """The record, and the present state of what a `setup` depends on."""
+
+    #: None if this role may not read comments.
+    runs: SetupRuns | None
+    checksum: str
+    #: The tables, indexes and views that `setup` names, each with whether it is a table that can be read.
+    objects: dict[str, bool]
+    #: The session's role, and the role that writes the record. None if this login may not write it.
+    roles: tuple[str, str] | None
 
 
-def store(connection: Connection, table: Table, runs: SetupRuns) -> None:
-    """Store the record in the open transaction, unless this role may not."""
-    for role, owner, literal in connection.fetch(_OWNER, str(runs), table.id):
-        connection.execute("SAVEPOINT before_record")
-        try:
-            connection.execute(_SET_ROLE, owner)
-            connection.execute(
-                f"COMMENT ON COLUMN {tables.table_in(table.schema)}.name IS {literal.replace('%', '%%')}"
-            )
-            connection.execute(_SET_ROLE, role)
-        except connection.errors as error:
-            # An event trigger may forbid the statement, whichever privileges the role has.
-            if classify(error, "postgresql").is_transient:
-                raise
-            connection.execute("ROLLBACK TO before_record")
+def survey(connection: Connection, table: Table, setup: str) -> Survey:
+    """Load the record, and look up the rest in the same round trip."""
+    comment, roles, ((schema,),), objects = fetch_if_allowed(
+        connection,
+        (_COMMENT, table.id),
+        (_OWNER, table.id),
+        then=[tables.CURRENT_SCHEMA, (_OBJECTS, '"'.join(names_in(setup)))],
+    )
+    runs = SetupRuns(comment[0][0]) if comment else None
+    return Survey(runs, checksum_of(setup, schema or ""), dict(objects), roles[0] if roles else None)
 
 
-def list_objects(connection: Connection, setup: str) -> dict[str, bool]:
-    """Return the tables, indexes and views that `setup` names, each with whether it is a table that can be read."""
-    return dict(connection.fetch(_OBJECTS, '"'.join(names_in(setup))))
+def store(connection: Connection, table: Table, runs: SetupRuns, roles: tuple[str, str]) -> None:
+    """Store the record in the open transaction, unless the server rejects that. `roles` is from a survey."""
+    role, owner = roles
+    # COMMENT takes no parameter, but psycopg quotes those of a batch itself.
+    comment = f"COMMENT ON COLUMN {tables.table_in(table.schema)}.name IS %s", str(runs)
+    attempt(connection, _is_rejection, (_SET_ROLE, owner), comment, (_SET_ROLE, role))
+
+
+def _is_rejection(error: Exception) -> bool:
+    # An event trigger may forbid the statement, whichever privileges the role has.
+    return not classify(error, "postgresql").is_transient
 
 
 def look_for_rows(connection: Connection, names: Collection[str]) -> dict[str, bool]:
@@ -74,14 +86,6 @@ def look_for_rows(connection: Connection, names: Collection[str]) -> dict[str, b
     if not names:
         return {}
     tests = [f"(SELECT {index} FROM {name} LIMIT 1)" for index, name in enumerate(names)]  # noqa: S608 - quoted names
-    connection.execute("SAVEPOINT before_rows")
-    try:
-        connection.execute(_BE_SHORT)
-        filled = connection.fetch(" UNION ALL ".join(tests).replace("%", "%%"))
-        found = {name: (index,) in filled for index, name in enumerate(names)}
-    except connection.errors as error:
-        if code_of(error) not in (NO_LOCK, NO_PRIVILEGE, _TIMED_OUT):
-            raise
-        found = {}
-    connection.execute("ROLLBACK TO before_rows")
-    return found
+    query = " UNION ALL ".join(tests).replace("%", "%%")
+    results = attempt(connection, lambda error: code_of(error) in _OBSTACLES, (_BE_SHORT,), (query,), UNDO)
+    return {} if results is None else {name: (index,) in results[1] for index, name in enumerate(names)}

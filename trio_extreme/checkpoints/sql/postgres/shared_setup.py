@@ -1,7 +1,7 @@
 """Lets the listeners of a store that start together share one transaction of `setup`.
 
-That transaction takes a lock of the whole database for dozens of round trips. If each listener had its own, the time of
-a start would grow with their number. `DriverStore` announces each start, and `PostgresSession` takes the turns.
+That transaction can lock the whole database for two dozen round trips. If each listener had its own, the time of a
+start would grow with their number. `DriverStore` announces each start, and `PostgresSession` takes the turns.
 
 Rule 1: a session only uses a transaction that began after its start was announced. No result is kept for later starts.
 Rule 2: the transaction applies the rules of `setup_runs.py` to each listener that will use it.
@@ -22,7 +22,7 @@ from trio_extreme.checkpoints.drivers.checkpoint_facts import Table
 class SetupResult(NamedTuple):
     """The findings of the transaction."""
 
-    #: The session's server, database, role and search path, before it has changed any of them.
+    #: The `login` of the start that has run it.
     login: tuple[object, ...]
     table: Table
     #: The isolation level of the handlers' transactions.
@@ -36,6 +36,8 @@ class Start:
     name: str
     #: The starts of its store, with itself. Threads share the list, so it is copied before it is iterated.
     _all: list[Start]
+    #: The session's server, database, role and search path, before it has changed any of them.
+    login: tuple[object, ...] = ()
     #: Set by the session that has done the work for this one.
     result: SetupResult | None = None
 

@@ -5,11 +5,8 @@ Rule 2: extensions are on the path where rule 1 allows it. If PostgreSQL does no
 silently uses those of `text`.
 """
 
-from collections.abc import Iterator
-from contextlib import contextmanager
-
 from trio_extreme.checkpoints.drivers.base import Connection
-from trio_extreme.checkpoints.sql.postgres import tables
+from trio_extreme.checkpoints.sql.postgres.batches import Query
 from trio_extreme.checkpoints.version import ReadModelVersion
 
 # `public` can be empty in development, and have tables in production. The user's views, sequences, functions and types
@@ -30,7 +27,8 @@ _ADD_EXTENSIONS = """
                 )
         )
 """
-_HIDDEN_CITEXT = """
+#: Selects the `citext` columns that handlers compare by case, each with the schema of the extension.
+HIDDEN_CITEXT = """
     WITH RECURSIVE hidden AS (
         SELECT pg_type.oid AS id, nspname FROM pg_type JOIN pg_namespace ON pg_namespace.oid = typnamespace
         WHERE typname = 'citext' AND typtype = 'b' AND nspname <> ALL (current_schemas(true))
@@ -54,15 +52,6 @@ def add_extensions(connection: Connection, version: ReadModelVersion) -> None:
     connection.execute(_ADD_EXTENSIONS, version.schema)
 
 
-@contextmanager
-def adding_new_extensions(connection: Connection, version: ReadModelVersion) -> Iterator[None]:
-    """Append the schemas of the extensions that the block installs, unless the block sets a path of its own."""
-    path = tables.path_entries(connection)
-    yield
-    if tables.path_entries(connection) == path:
-        add_extensions(connection, version)
-
-
-def find_hidden_citext(connection: Connection, version: ReadModelVersion) -> dict[str, str]:
-    """Return the `citext` columns that handlers compare by case, each with the schema of the extension."""
-    return dict(connection.fetch(_HIDDEN_CITEXT, version.schema))
+def adding_new_extensions(version: ReadModelVersion, path: str) -> Query:
+    """Return the statement of `add_extensions` for the end of `setup`. It does nothing unless `path` is unchanged."""
+    return f"{_ADD_EXTENSIONS} HAVING current_setting('search_path') = %s", version.schema, path
