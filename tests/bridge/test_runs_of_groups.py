@@ -25,8 +25,10 @@ def listen(face, conn, handle, **options):
     return face.module.GroupListener(conn, "people", "group", face.function(handle), **{"in_flight": 500} | options)
 
 
+# The default window grows only over gRPC. For TCP, the manual advises a fixed one.
+@pytest.mark.parametrize(("version", "in_flight"), [("26.1", None), pytest.param("4.1.1", 150, marks=pytest.mark.long)])
 @in_face
-async def test_by_default_a_backlog_needs_few_changes_of_thread(face, settings, switches):
+async def test_a_backlog_needs_few_changes_of_thread(face, settings, switches, in_flight):
     variable, seen = ContextVar("variable", default=None), []
 
     async def handle(event):
@@ -36,7 +38,7 @@ async def test_by_default_a_backlog_needs_few_changes_of_thread(face, settings, 
 
     write(settings, 3000, group=True)
     async with opened(face, settings) as conn:
-        listener = listen(face, conn, handle, in_flight=None)
+        listener = listen(face, conn, handle, in_flight=in_flight)
         await face.do(listener.run())
     assert seen == [(number, None, face.place()) for number in range(3000)]
     assert listener.status.handled == 2999
