@@ -14,7 +14,7 @@ SEARCH = "searches the events"
 BUILT_IN_INDEXES = [Filter.by_index("$idx-ce-stock"), Filter.by_index("$idx-et-Sold")]
 
 
-async def test_filters_change_without_missing_anything(shop, caplog):
+async def test_filters_change_without_missing_anything(shop, version, caplog):
     filters = [
         STOCK,
         BOTH,
@@ -27,7 +27,9 @@ async def test_filters_change_without_missing_anything(shop, caplog):
     for number, filter_ in enumerate(filters):
         await shop.write("Delivered 9", f"Sold {number}")
         assert await shop.deploy(filter=filter_) == list(range(number + 1))
-    assert [record for record in caplog.records if record.levelname == "WARNING"] == []
+    warnings = [record.message for record in caplog.records if record.levelname == "WARNING"]
+    # A connection warns once if its server cannot filter.
+    assert ["does not filter" in message for message in warnings] == ([True] if version == "4.1.1" else [])
 
 
 async def test_a_filter_is_narrowed_in_steps_and_restored(shop):
