@@ -52,7 +52,7 @@ async def test_the_requests_do_not_grow_with_the_standbys(conn, node, count, mon
 
 
 @pytest.mark.parametrize("size", [10, 50_000], ids=["small", "large"])
-async def test_each_filter_finds_its_lag_within_a_second(conn, node, size):
+async def test_each_filter_finds_its_lag_within_a_second(conn, node, version, size):
     filters = [Filter.by_stream("order-"), Filter.by_type("Paid"), Filter.by_stream(regex="-2$"), Filter.by_type("No")]
     async with standing_by(conn, node, filters) as (other, standbys):
         before = other.statistics().bytes_received
@@ -61,4 +61,6 @@ async def test_each_filter_finds_its_lag_within_a_second(conn, node, size):
         await conn.append("invoice-2", [NewEvent("Paid"), NewEvent("Paid"), NewEvent("Sent")])
         await trio.sleep(1)
         assert [each.status.lag_events for each in standbys] == [2, 3, 3, 0]
-        assert other.statistics().bytes_received - before < 20_000
+        # 4.1.1 cannot filter, so each standby downloads the four pictures once.
+        pictures = len(standbys) * 4 * size if version == "4.1.1" else 0
+        assert other.statistics().bytes_received - before < 20_000 + pictures
