@@ -70,6 +70,18 @@ def thawed(value):
 
 
 @dataclass
+class Renamed:
+    old: Annotated[int, Field(alias="new")]
+    new: int
+
+
+def test_a_key_that_two_fields_share_is_written_once():
+    assert NewEvent.of(Renamed(1, 1)).data == b'{"new":1}'
+    for body in bodies_of(list[Renamed], [Renamed(1, 1)]):
+        assert NewEvent.of(body).data == b'{"value":[{"new":1}]}'
+
+
+@dataclass
 class Measured:
     numbers: list[float]
 

@@ -88,6 +88,8 @@ class Field:
     is_required: bool = True
     #: Returns whether the class leaves this value out when it is written.
     excludes: Callable[[Any], bool] | None = None
+    #: The key under which it is written, if that is not its name.
+    written_alias: str | None = None
 
     @property
     def is_never_stored(self) -> bool:
@@ -149,6 +151,15 @@ def shapes_in(shape: Shape, *, unless: Hook | None = None) -> set[Shape]:
             found.add(each)
             waiting += each.parts
     return found
+
+
+def has_shared_keys(shape: Shape) -> bool:
+    """Return whether two fields of some record are written under the same key."""
+    return any(
+        len({each.written_alias or each.name for each in record.fields.values()}) < len(record.fields)
+        for record in shapes_in(shape)
+        if isinstance(record, Record)
+    )
 
 
 class _Builder:
@@ -289,6 +300,7 @@ class _Builder:
             paths if schema.get("init", True) else (),
             is_required=schema.get("required", True) and schema["schema"]["type"] != "default",
             excludes=_always if is_excluded else schema.get("serialization_exclude_if"),
+            written_alias=schema.get("serialization_alias"),
         )
 
     def _named_tuple(self, schema: Schema, config: Schema) -> Shape:
