@@ -126,6 +126,18 @@ async def test_a_polled_consumer_joins_its_group_again(node, group, caplog):
         assert sorted(await poll(events, 3)) == [0, 1, 2]
 
 
+async def test_leaving_a_group_withdraws_the_search_for_shared_ids(node, group):
+    async with connected(node, buffer_bytes=2**16) as conn:
+        async with SUBSCRIPTIONS["group"](conn):
+            node.faults.delay(1)
+            await conn.append("people", [NewEvent("Large", bytes(40_000)) for _ in range(3)])
+            # The consumer's buffer overflows, so it leaves the group, and reads the stream.
+            with trio.fail_after(10):  # noqa: ASYNC912 - the read begins later
+                while not conn.statistics().in_flight:  # noqa: ASYNC110 - the search has no event
+                    await trio.sleep(POLL)
+        assert_nothing_left(conn)
+
+
 @pytest.mark.parametrize("make", [SUBSCRIPTIONS["stream"], READERS["stream"]])
 async def test_leaving_the_block_withdraws_the_request_of_a_cancelled_wait(node, conn, make):
     await conn.append("people", new_events(1))
