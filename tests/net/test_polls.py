@@ -89,7 +89,7 @@ async def test_the_turn_goes_on_if_the_next_member_leaves():
     poll = Poll()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(poll.run, 0.5, Asker("a"))
-        await trio.sleep(0.1)
+        await trio.sleep(0.1)  # On the mock clock, so that "a" is first in the queue.
         await poll.run(2.4, Asker("b"))
     assert poll.asked == list("bb")
 
@@ -102,9 +102,9 @@ async def test_a_tick_runs_no_other_task_than_the_one_that_asks():
     tasks, poll = set(), Poll()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(poll.run, 2, *map(Asker, "abc"))
-        await trio.sleep(0.5)
+        await trio.sleep(0.5)  # All members wait by now.
         trio.lowlevel.add_instrument(steps := Steps())
-        await trio.sleep(1)
+        await trio.sleep(1)  # One tick passes.
         trio.lowlevel.remove_instrument(steps)
     assert poll.asked == ["a"]
     assert len(tasks - {trio.lowlevel.current_task()}) == 1

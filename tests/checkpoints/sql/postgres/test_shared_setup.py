@@ -64,7 +64,7 @@ async def together(function, names=NAMES):
 
 
 async def until(condition):
-    with trio.fail_after(30):
+    with trio.fail_after(30):  # noqa: ASYNC912 - the condition may already hold
         while not condition():  # noqa: ASYNC110 - the database has no event for it
             await trio.sleep(0.01)
 
