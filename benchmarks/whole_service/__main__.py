@@ -133,7 +133,7 @@ def _main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.whole_service", description=__doc__)
     parser.add_argument("parts", nargs="*", choices=_PARTS, help="measure only these (default: all)")
     parser.add_argument("--api", choices=SIDES[1:], help="measure only this API and the plain loops")
-    parser.add_argument("--rounds", type=int, default=3, help="the median of this many counts (default %(default)s)")
+    parser.add_argument("--rounds", type=int, default=7, help="the median of this many counts (default %(default)s)")
     parser.add_argument("--seconds", type=float, default=1.6, help="of a round of commands (default %(default)s)")
     arguments = parser.parse_args()
     run = _Run([LOOPS, arguments.api] if arguments.api else SIDES, arguments.rounds, arguments.seconds)
