@@ -29,7 +29,9 @@ def fetch_all(connection: Connection, *queries: Query) -> list[list[Any]]:
     own.prepared.doubt()
     # The server accepts several statements only without parameters, so psycopg has to quote those.
     cursor = psycopg.ClientCursor(own.driver, row_factory=tuple_row)
-    cursor.execute(";".join(query[0] for query in queries), [value for query in queries for value in query[1:]])
+    # psycopg's annotation accepts only literal strings.
+    script: Any = ";".join(query[0] for query in queries)
+    cursor.execute(script, [value for query in queries for value in query[1:]])
     return [[] if result.description is None else result.fetchall() for result in cursor.results()]
 
 
