@@ -27,6 +27,7 @@ from tests.support.rolling_deploys import (
     write_until_applied,
 )
 from tests.support.systems import needs_signals
+from trio_extreme.checkpoints.sql.postgres.locks import lock_key
 
 __all__ = ["certificate", "dsn", "old_package", "pgbouncer", "postgres", "replica_dsn", "service", "url"]
 
@@ -38,10 +39,12 @@ RACED = "orders-raced"
 TIMEOUT = 10
 PLACES = dict(zip(LISTENERS, cycle(["copy", "pipeline", "transaction"])))
 # Advisory locks make races rare. With these objects before `pg_catalog`, a replica gets every lock and sees no other.
-WITHOUT_LOCKS = """
-    CREATE FUNCTION pg_try_advisory_lock(bigint) RETURNS boolean RETURN pg_try_advisory_lock_shared($1);
+# The lock of `setup` stays real, because its holder releases it as an exclusive lock.
+WITHOUT_LOCKS = f"""
+    CREATE FUNCTION pg_try_advisory_lock(bigint) RETURNS boolean RETURN CASE WHEN $1 = {lock_key("setup")}
+        THEN pg_catalog.pg_try_advisory_lock($1) ELSE pg_try_advisory_lock_shared($1) END;
     CREATE VIEW pg_locks AS SELECT * FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid()
-"""
+"""  # noqa: S608 - a number
 BLOCKED = """
     SELECT waiter.pid FROM pg_stat_activity waiter
     JOIN pg_stat_activity holder ON holder.pid = ANY (pg_blocking_pids(waiter.pid))
