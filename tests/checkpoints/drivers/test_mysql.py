@@ -298,7 +298,7 @@ def test_listeners_that_have_shared_a_row_are_correct_after_a_new_name_and_rebui
 
 def test_listeners_that_start_together_wait_for_the_first_login(settings, shop, mariadb, monkeypatch):
     def initialize_slowly(connection):
-        time.sleep(0.5)  # Meanwhile, the other listeners could log in.
+        time.sleep(0.5)  # The race needs a first login that lasts until the other listeners have logged in.
         initialize(connection)
 
     def handle(event, db):
