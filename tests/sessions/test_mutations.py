@@ -2,6 +2,7 @@
 
 import gc
 import tracemalloc
+from itertools import batched
 from random import Random
 
 import pytest
@@ -54,9 +55,15 @@ each_side = pytest.mark.parametrize("of_client", [False, True], ids=["server's b
 
 @each_side
 async def test_damaged_sessions(*, of_client, autojump_clock):
-    scenarios = await run_many(range(100), of_client=of_client)
     # Some sessions succeed, and others fail early or late.
-    assert {type(scenario.error).__name__ for scenario in scenarios} >= {"NoneType", "ConnectFailed", "OutcomeUnknown"}
+    wanted = {"NoneType", "ConnectFailed", "OutcomeUnknown"}
+    scenarios = []
+    # Only about two sessions in a hundred end with OutcomeUnknown, and Trio's random scheduling decides which.
+    for seeds in batched(range(2000), 100, strict=True):
+        scenarios += await run_many(seeds, of_client=of_client)
+        if not (missing := wanted - {type(scenario.error).__name__ for scenario in scenarios}):
+            break
+    assert not missing
     # The exact progress varies, because Trio schedules tasks in random order.
     assert len({len(scenario.results) for scenario in scenarios}) >= 4
 
