@@ -1,5 +1,6 @@
 """The standbys of a connection ask together for the end of the log, and each finds its own lag."""
 
+from collections import Counter
 from contextlib import asynccontextmanager
 
 import pytest
@@ -7,7 +8,7 @@ import trio
 
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen
-from trio_extreme import ALL, Filter, MemoryCheckpoints, NewEvent, open_connection, run_listeners
+from trio_extreme import ALL, Filter, MemoryCheckpoints, NewEvent, OperationTimedOut, open_connection, run_listeners
 
 TICKS_IN_8_SECONDS = 10
 
@@ -49,6 +50,29 @@ async def test_the_requests_do_not_grow_with_the_standbys(conn, node, count, mon
         await trio.sleep(0.8)
         assert calls == ["head", "read_all"]
         assert [each.status.lag_events for each in standbys] == [3] + [0] * (count - 1)
+
+
+async def test_another_standby_repeats_a_shared_read_that_has_failed(conn, node, monkeypatch):
+    @asynccontextmanager
+    async def fail_slowly():
+        await trio.sleep(0.01)  # The other standbys begin to wait for this read.
+        raise OperationTimedOut("the server has not answered")
+        yield
+
+    def fail_once(self, **options):
+        if self is not other:
+            return read_all(self, **options)
+        monkeypatch.setattr(type(other), "read_all", read_all)
+        return fail_slowly()
+
+    read_all = type(conn).read_all
+    async with standing_by(conn, node, [Filter.by_stream("order-")] * 3) as (other, standbys):
+        await conn.append("order-1", new_events(3))
+        monkeypatch.setattr(type(other), "read_all", fail_once)
+        await trio.sleep(0.8)  # One tick passes.
+        assert Counter(each.status.lag_events for each in standbys) == {None: 1, 3: 2}
+        await trio.sleep(0.8)  # The next tick corrects the standby whose read has failed.
+        assert [each.status.lag_events for each in standbys] == [3, 3, 3]
 
 
 @pytest.mark.parametrize("size", [10, 50_000], ids=["small", "large"])

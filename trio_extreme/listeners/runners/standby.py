@@ -67,9 +67,17 @@ class Standby:
 
     async def _update(self, change: Change | None) -> None:
         progress = self._progress
-        async with self._turn:
+        await trio.lowlevel.checkpoint_if_cancelled()
+        try:
+            # `acquire` would let other tasks run first, which costs each listener a second wake-up.
+            self._turn.acquire_nowait()
+        except trio.WouldBlock:
+            await self._turn.acquire()
+        try:
             known, found = change or await self._polls.load(progress.stored_text)
             # After a rebuild by another task, or a newer load, the text may be out of date.
             if found != known == progress.stored_text:
                 progress.set_stored(found, self._default)
                 await self._on_load()
+        finally:
+            self._turn.release()

@@ -44,6 +44,8 @@ class _Answer:
     start: Position | None
     #: The events between the two, once a listener has needed them.
     events: list[_Listed] | None = None
+    #: Is set when the read of those events ends. A lock would let the other listeners through one at a time.
+    reading: trio.Event | None = None
 
 
 class LogEnd:
@@ -85,10 +87,15 @@ class LogEnd:
             return None
         if not start <= after < head or head.commit - start.commit > _MAX_GROWTH:
             return None
-        if answer.events is None:
-            async with self._turn:
-                if answer.events is None:
+        while answer.events is None:
+            if answer.reading is None or answer.reading.is_set():
+                answer.reading = trio.Event()
+                try:
                     answer.events = await self._read(start, head)
+                finally:
+                    answer.reading.set()
+            else:
+                await answer.reading.wait()
         return [each.event for each in answer.events if _matches(each, filter) and each.position > after]
 
     async def _read(self, start: Position, end: Position) -> list[_Listed]:
