@@ -5,7 +5,7 @@ from dataclasses import dataclass
 import pytest
 import trio
 
-from trio_extreme.net.polls import Member, next_tick, poll_together
+from trio_extreme.net.polls import Member, next_tick, poll_together, sleep_while
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
@@ -92,6 +92,18 @@ async def test_the_turn_goes_on_if_the_next_member_leaves():
         await trio.sleep(0.1)  # On the mock clock, so that "a" is first in the queue.
         await poll.run(2.4, Asker("b"))
     assert poll.asked == list("bb")
+
+
+async def test_each_sleeper_wakes_at_the_first_tick_that_its_function_refuses():
+    async def sleep_until(time):
+        await sleep_while(lambda: trio.current_time() < time, 1)
+        woken[time] = trio.current_time()
+
+    woken = {}
+    async with trio.open_nursery() as nursery:
+        for time in 0, 2.5, 3, 7.1:
+            nursery.start_soon(sleep_until, time)
+    assert woken == {0: 1, 2.5: 3, 3: 3, 7.1: 8}
 
 
 async def test_a_tick_runs_no_other_task_than_the_one_that_asks():

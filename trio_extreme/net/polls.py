@@ -40,17 +40,13 @@ async def next_tick(interval: float = TICK) -> None:
 class Member:
     """A task that waits in a poll."""
 
-    has_news: bool = field(default=False, init=False)
+    news: trio.Event = field(default_factory=trio.Event, init=False)
     waiting: trio.CancelScope = field(default_factory=trio.CancelScope, init=False)
 
     @property
     def can_ask(self) -> bool:
         """False while its request would have to wait for other work."""
         return True
-
-    def wake(self) -> None:
-        self.has_news = True
-        self.waiting.cancel()
 
 
 class _Poll[M: Member]:
@@ -68,8 +64,8 @@ class _Poll[M: Member]:
             self._queue.append(own)
             try:
                 with own.waiting:
-                    await trio.sleep_forever()
-                if own.has_news:
+                    await own.news.wait()
+                if own.news.is_set():
                     return
                 if own.can_ask or not any(member.can_ask for member in self._queue):
                     self._due = tick_before(trio.current_time(), self._interval) + self._interval
@@ -91,16 +87,16 @@ async def poll_together[M: Member](
     topic: Hashable, interval: float, own: M, ask: Callable[[list[M]], Awaitable[Iterable[M]]]
 ) -> None:
     """Wait until `own` has news. `ask` gets all members that wait for the topic, and returns those that have news."""
-    polls = _polls.get({})
-    _polls.set(polls)
+    if (polls := _polls.get(None)) is None:
+        _polls.set(polls := {})
     key = topic, interval
     poll: _Poll[M] = polls.get(key) or polls.setdefault(key, _Poll(interval))
     poll.members.append(own)
     try:
         await poll.until_turn(own)
-        while not own.has_news:
+        while not own.news.is_set():
             await _ask_for_all(poll.members.copy(), ask)
-            if not own.has_news:
+            if not own.news.is_set():
                 await poll.until_turn(own)
     finally:
         poll.members.remove(own)
@@ -113,7 +109,21 @@ async def _ask_for_all[M: Member](members: list[M], ask: Callable[[list[M]], Awa
         with_news = await ask(members)
     except Exception:  # Rule 4 applies to every error.
         for member in members:
-            member.wake()
+            member.news.set()
         raise
     for member in with_news:
-        member.wake()
+        member.news.set()
+
+
+@dataclass(eq=False)
+class _Sleeper(Member):
+    may_sleep: Callable[[], bool]
+
+
+async def sleep_while(may_sleep: Callable[[], bool], interval: float = TICK) -> None:
+    """Sleep until the first tick at which the function returns False. One task calls the functions of all sleepers."""
+    await poll_together(_Sleeper, interval, _Sleeper(may_sleep), _find_those_to_wake)
+
+
+async def _find_those_to_wake(sleepers: list[_Sleeper]) -> list[_Sleeper]:
+    return [sleeper for sleeper in sleepers if not sleeper.may_sleep()]
