@@ -60,17 +60,19 @@ async def test_a_refused_request_is_redirected_to_the_master(nursery):
 @pytest.mark.parametrize("named", [("n1", 1113), ("", 0), ("::", 1113)], ids=["itself", "nobody", "everywhere"])
 async def test_useless_redirect_falls_back_to_gossip(nursery, named):
     """Pitfall 46: gossip is requested, with growing delays, until there is a master."""
-    documents = [*[slaves("n1")] * 5, answer(gossip(("Master", "n2", 1113)))]
-    peers = [refuse(Peer(), not_master(*named)) for _ in range(5)]
+    # Each delay is random and can be almost zero, so only the sum of many has a reliable minimum.
+    redirects = 8
+    documents = [*[slaves("n1")] * redirects, answer(gossip(("Master", "n2", 1113)))]
+    peers = [refuse(Peer(), not_master(*named)) for _ in range(redirects)]
     web = Web(nursery, {"s": documents}, {"n1": list(peers), "n2": serve(Peer(), WRITE)})
     async with open_connection(SEED, connect=web.connect) as conn:
         changes = conn.changes()
         await conn.append("orders", NewEvent("OrderPlaced"))
-        assert conn.statistics().reconnects == 5
-    assert web.log == ["s", "n1"] * 5 + ["s", "n2"]
-    assert [change async for change in changes].count(Redirected(None)) == 5
+        assert conn.statistics().reconnects == redirects
+    assert web.log == ["s", "n1"] * redirects + ["s", "n2"]
+    assert [change async for change in changes].count(Redirected(None)) == redirects
     # There is a delay between redirects.
-    assert 0.2 < trio.current_time() < 5
+    assert 0.5 < trio.current_time() < 5
 
 
 async def test_redirect_loop_is_slowed_down_and_times_out(nursery):
