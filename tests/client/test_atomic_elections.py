@@ -31,6 +31,8 @@ from trio_extreme.wire.commands import Command
 
 ACCOUNTS = [f"account-{letter}" for letter in "abc"]
 NOT_DONE = (AppendConflict, NotMaster, NotReady, OperationTimedOut)
+MIN_ELECTIONS, MAX_ELECTIONS = 2, 10
+FEW_TRANSFERS = 10
 
 
 class Day:
@@ -73,7 +75,7 @@ class Day:
                 await events.ack(event)
 
     async def break_things(self):
-        for _ in range(2):
+        for elections in range(1, MAX_ELECTIONS + 1):
             await trio.sleep(self.random.uniform(0.2, 0.5))
             master = await self.cluster.wait_for_master()
             master.faults.drop_reply(Command.WRITE_EVENTS, kill=self.random.random() < 0.5)
@@ -85,6 +87,10 @@ class Day:
                 self.cluster.kill(master)
                 await trio.sleep(3)
                 self.cluster.start(master)
+            # Trio's random scheduling decides how many transfers succeed between two faults, whatever the seed.
+            acknowledged = sum(isinstance(outcome, set) for outcome in self.outcomes.values())
+            if elections >= MIN_ELECTIONS and acknowledged > FEW_TRANSFERS:
+                break
         self.is_over = True
 
 
@@ -118,6 +124,6 @@ async def test_a_transfer_is_whole_and_written_once_or_not_at_all(seed, autojump
             assert {(event.stream, event.number) for event in log if event.type == name} == outcome, name
         else:
             assert counts[name] in ((0, 2) if outcome is OutcomeUnknown else (0,)), (name, outcome)
-    assert len(counts) > 10
+    assert len(counts) > FEW_TRANSFERS
     assert day.indexed == [event.id for event in log]
     assert day.grouped == set(day.indexed)
