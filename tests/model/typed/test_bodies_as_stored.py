@@ -6,7 +6,7 @@ import json
 import pickle
 from collections import defaultdict, deque
 from collections.abc import Sequence
-from dataclasses import dataclass, make_dataclass
+from dataclasses import dataclass, field, make_dataclass
 from decimal import Decimal
 from typing import Annotated, Any, Literal, NamedTuple
 
@@ -286,6 +286,11 @@ class StoredUser(User):
     password_hash: str = Field(exclude=True)
 
 
+def write_by_upgrade_step(body):
+    (step,) = [code for code in code_in_step("You pass a body to `NewEvent.of`") if code.startswith("NewEvent.json(")]
+    return eval(step, {"NewEvent": NewEvent, "TypeAdapter": TypeAdapter, "body": body})  # noqa: S307 - the changelog's
+
+
 def test_what_a_class_leaves_out_on_purpose_is_stored_by_the_upgrade_step():
     class CardAdded(BaseModel):
         number: SecretStr
@@ -299,10 +304,35 @@ def test_what_a_class_leaves_out_on_purpose_is_stored_by_the_upgrade_step():
     body = CardAdded(number="0000000000001234", pin="1234", user=StoredUser(name="ana", password_hash="hash"))
     with pytest.raises(InvalidArgument, match=r"CardAdded\.number comes back as another value.*NewEvent\.json"):
         NewEvent.of(body)
-    (step,) = [code for code in code_in_step("You pass a body to `NewEvent.of`") if code.startswith("NewEvent.json(")]
-    event = eval(step, {"NewEvent": NewEvent, "TypeAdapter": TypeAdapter, "body": body})  # noqa: S307 - the changelog's
+    event = write_by_upgrade_step(body)
     assert event.type == "CardAdded"
     assert event.data == b'{"number":"************1234","pin":"**********","user":{"name":"ana"}}'
+
+
+async def test_a_field_without_init_keeps_its_value_if_its_key_is_added_to_the_upgrade_step(conn):
+    percent = 2
+
+    @dataclass
+    class Charged:
+        cents: int
+        user: User
+        fee: int = field(init=False)
+
+        def __post_init__(self):
+            self.fee = self.cents * percent // 100
+
+    body = Charged(500, StoredUser(name="ana", password_hash="hash"))
+    with pytest.raises(InvalidArgument, match=r"Charged\.user"):
+        NewEvent.of(body)
+    without_key = write_by_upgrade_step(body)
+    with_key = NewEvent.json(without_key.type, json.loads(without_key.data) | {"fee": body.fee})
+    await conn.append("charges", [without_key, with_key])
+
+    percent = 3
+    events = [event async for event in conn.read_stream("charges")]
+    assert events[1].json() == {"cents": 500, "user": {"name": "ana"}, "fee": 10}
+    # Without the key, the reader computes the fee again, at the later rate.
+    assert [event.parse(Charged).fee for event in events] == [15, 10]
 
 
 @pytest.mark.parametrize("write", [NewEvent.of, lambda body: EventTypes(type(body)).encode(body)], ids=["of", "encode"])
