@@ -1,12 +1,17 @@
 """The name, the flags and the index definitions of a server stay on that server."""
 
+import subprocess
+import sys
+
 import pytest
 import trio
 
 from tests.cli.exporting import use
 from tests.cli.shell import numbered, run
+from tests.released.programs import extract
 from tests.support.copying import read
 from tests.support.moves import url_of
+from tests.support.read_models import TIMEOUT
 from tests.support.user_indexes import DEFINITION, ask_index
 from trio_extreme import Acl, NewEvent, StreamMetadata
 
@@ -88,3 +93,45 @@ def test_a_missing_index_is_listed_until_it_is_created_as_described(servers):
     definition = run("read $UserIndex-orders --url", urls[0]).json()["data"]
     assert ask(new, "POST", "orders", definition | {"start": False}) == 200
     assert "index" not in move("copy", *urls).err
+
+
+@pytest.fixture(scope="module")
+def run_0_15(tmp_path_factory):
+    """A function that runs a command of 0.15, and returns its output."""
+
+    def run_old(*arguments, stdin=""):
+        command = [sys.executable, "-m", "trio_extreme", *arguments]
+        done = subprocess.run(
+            command, cwd=folder, input=stdin, capture_output=True, encoding="utf-8", timeout=TIMEOUT, check=False
+        )
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    folder = tmp_path_factory.mktemp("release")
+    extract("0.15.0", ["trio_extreme"], folder)
+    return run_old
+
+
+@pytest.mark.parametrize("way", [*WAYS, "import"])
+@pytest.mark.parametrize("servers", ["gRPC"], indirect=True)
+def test_the_upgrade_step_finds_and_corrects_what_0_15_has_brought_to_a_target(servers, way, run_0_15):
+    def check(server):
+        """Return the name and the flag, from the stream that the web interface shows, and the status of the index."""
+        *_, info = use(server, lambda conn, _: read(conn, "$server-info"))
+        return info.json(), ask(server, "GET", "orders")
+
+    old, new, source, target = servers
+    if way == "copy":
+        run_0_15("copy", "--cut-over", source, target)
+    else:
+        backup = run_0_15("export", "$all", "--url", source)
+        run_0_15("import", *["--restore"] * (way == "restore"), "--url", target, stdin=backup)
+    live = {"name": "live", "production": True}
+    assert check(new) == (live, 200)
+
+    # The node has no page for the name, so this is the append that the web interface makes.
+    staging = {"name": "staging", "production": False}
+    use(new, lambda conn, _: conn.append("$server-info", NewEvent.json("$ServerInfo", staging)))
+    assert ask(new, "DELETE", "orders") == 200
+    assert (check(old), check(new)) == ((live, 200), (staging, 404))
+    assert [event.number for event in use(new, lambda conn, _: read(conn, "orders-1"))] == [0, 1, 2]
