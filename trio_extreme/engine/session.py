@@ -27,6 +27,7 @@ from trio_extreme.model.nodes import Endpoint
 from trio_extreme.model.notices import Counters
 from trio_extreme.model.settings import Settings
 from trio_extreme.net.nursery import open_plain_nursery
+from trio_extreme.net.polls import SHORT_TICK, tick_before
 from trio_extreme.operations.base import Operation
 from trio_extreme.operations.persistent import Settlement
 from trio_extreme.operations.writing import Append
@@ -233,8 +234,11 @@ class Session(ABC):
         interval, timeout = self.settings.heartbeat_interval, self.settings.heartbeat_timeout
         heard, silence, limit = self._heard_at, 0.0, interval
         heartbeat_sent = False
+        # The checks share their wake-ups with the polls of listeners.
+        step = tick_before(interval / CHECKS_PER_INTERVAL, SHORT_TICK) or interval / CHECKS_PER_INTERVAL
         while True:
-            seconds = max(0.0, min(limit - silence, interval / CHECKS_PER_INTERVAL))
+            now = trio.current_time()
+            seconds = max(0.0, min(limit - silence, tick_before(now, step) + step - now))
             await self._sleep_noting_stalls(seconds)
             silence += seconds
             if self._heard_at != heard:
