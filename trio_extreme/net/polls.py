@@ -87,8 +87,8 @@ async def poll_together[M: Member](
     topic: Hashable, interval: float, own: M, ask: Callable[[list[M]], Awaitable[Iterable[M]]]
 ) -> None:
     """Wait until `own` has news. `ask` gets all members that wait for the topic, and returns those that have news."""
-    if (polls := _polls.get(None)) is None:
-        _polls.set(polls := {})
+    if not (polls := _polls.get({})):
+        _polls.set(polls)
     key = topic, interval
     poll: _Poll[M] = polls.get(key) or polls.setdefault(key, _Poll(interval))
     poll.members.append(own)
