@@ -23,9 +23,9 @@ async def test_steady_events_wake_one_watch_at_each_tick_and_an_idle_hour_none(c
         trio.lowlevel.add_instrument(steps := WatchSteps())
         for _ in range(20):
             await conn.append("people", new_events(1))
-            await trio.sleep(2)  # Each listener is idle for two ticks or more.
+            await trio.sleep(1)  # Each listener is idle for a tick.
         assert [len(seen.checkpoints) for seen in handlers] == [20] * 20
-        assert 0 < steps.count <= 40 / 0.8 + 2 * len(handlers)
+        assert 0 < steps.count <= 20 / 0.8 + 2 * len(handlers)
         await trio.sleep(5)  # The watches leave their poll.
         steps.count = 0
         await trio.sleep(3600)  # The period that is measured.
