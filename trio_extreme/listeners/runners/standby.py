@@ -67,8 +67,11 @@ class Standby:
 
     async def _update(self, change: Change | None) -> None:
         progress = self._progress
-        # Without a shared poll, the count of this tick's lag has to begin first, or its requests become irregular.
-        await (trio.lowlevel.checkpoint() if change is None else trio.lowlevel.checkpoint_if_cancelled())
+        if change is None:
+            # The count of this tick's lag has to begin first, or its requests become irregular.
+            await trio.lowlevel.checkpoint()
+        else:
+            await trio.lowlevel.checkpoint_if_cancelled()
         try:
             # `acquire` would always let other tasks run first, which costs each listener a second wake-up.
             self._turn.acquire_nowait()
