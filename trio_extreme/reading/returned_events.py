@@ -27,6 +27,7 @@ from trio_extreme.engine.engine import Engine
 from trio_extreme.errors import ServerError, StreamDeleted, TemporaryError, TrioExtremeError
 from trio_extreme.model.events import LINK_TYPE, Event, PersistentEvent
 from trio_extreme.model.values import ALL, Credentials
+from trio_extreme.net.nursery import open_first_error_nursery
 from trio_extreme.operations.group_settings import CONFIGURATION, ReadFilter
 from trio_extreme.reading.deliveries import ID_SIZE
 from trio_extreme.reading.readers import LogReader, Reader, StreamReader
@@ -283,13 +284,10 @@ class ReturnedEvents:
 
         while left:
             start = min(left)
-            try:
-                async with trio.open_nursery() as nursery:
-                    nursery.start_soon(partial(scan, start, backwards=True))
-                    nursery.start_soon(partial(scan, start, backwards=False))
-            except ExceptionGroup as errors:
-                # Both reads usually fail for the same reason.
-                raise errors.exceptions[0] from None  # noqa: ASYNC123 - the comment above says why
+            # Both reads usually fail for the same reason, so a second error says nothing new.
+            async with open_first_error_nursery(lambda _: None) as nursery:
+                nursery.start_soon(partial(scan, start, backwards=True))
+                nursery.start_soon(partial(scan, start, backwards=False))
             left.pop(start, None)
         self._mark_at_risk(events, shared)
         for place in events:
