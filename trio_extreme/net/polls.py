@@ -126,4 +126,4 @@ async def sleep_while(may_sleep: Callable[[], bool], interval: float = TICK) -> 
 
 
 async def _find_those_to_wake(sleepers: list[_Sleeper]) -> list[_Sleeper]:
-    return [sleeper for sleeper in sleepers if not sleeper.may_sleep()]
+    return [sleeper for sleeper in sleepers if not sleeper.may_sleep()]  # noqa: ASYNC910 - the poll waits
