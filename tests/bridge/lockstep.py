@@ -5,6 +5,7 @@ Rule 1: the test's run counts as idle only when all other threads sleep. So `aut
 Rule 2: the Trio thread of a face has the test's clock, and its streams are those of the test's run.
 """
 
+import os
 import threading
 import time
 from concurrent.futures import Future
@@ -149,10 +150,11 @@ def wait_until_others_sleep():
 def _sleeping_threads():
     """Return how often each other thread has gone to sleep, or None if one is awake."""
     counts = {}
-    for thread in threading.enumerate():
-        if thread is not threading.current_thread():
+    # Not `threading.enumerate`, which leaves out a thread that is ending, while another may still wait to join it.
+    for thread in os.listdir(THREADS):  # noqa: PTH208 - it is faster
+        if int(thread) != threading.get_native_id():
             try:
-                with open(f"{THREADS}/{thread.native_id}/status", "rb", buffering=0) as file:  # noqa: PTH123 - it is faster
+                with open(f"{THREADS}/{thread}/status", "rb", buffering=0) as file:  # noqa: PTH123 - it is faster
                     status = file.read(4096)
             except OSError:
                 return None
