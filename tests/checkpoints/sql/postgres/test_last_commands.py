@@ -419,3 +419,30 @@ async def test_each_event_is_applied_once_after_an_alarm_at_each_step(shop, stri
     assert len(alarms) * stride > 80
     assert shop.model.rows() == list(range(max(alarms)))
     assert max(Counter(shop.notes()).values()) == 1
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* never awaited")
+@pytest.mark.slow
+@in_main_thread
+async def test_no_event_is_skipped_after_an_alarm_at_each_step_of_a_later_statement(shop, monkeypatch):
+    async def handle(event, db):
+        # Only the first statement can share the pipeline of BEGIN. The next one always needs a cursor.
+        db.execute("SELECT 1")
+        if event.number not in alarms:
+            alarms[event.number] = Signal(event.number + 1, raising(Alarm))
+            with suppress(Alarm), alarms[event.number]:
+                db.execute(shop.note, [str(event.number)])
+            # The number of steps varies, as when a statement is prepared, so one miss is not the end.
+            if not any(alarm.has_come for alarm in list(alarms.values())[-3:]):
+                return STOP
+        db.execute(shop.insert, [event.number])
+        return None
+
+    alarms = {}
+    monkeypatch.setattr("trio_extreme.listeners.runners.main_loop.DATABASE_DELAY", 0.01)
+    # On a busy machine, an answer could look slow, and the statement would take other steps.
+    monkeypatch.setattr("trio_extreme.bridge.on_threads._POLL_TIME", 10_000)
+    await shop.run_to_end(300, handle, store=quiet_store(shop), on_error=Skip())
+    assert len(alarms) > 40
+    assert shop.model.rows() == list(range(max(alarms)))
+    assert max(Counter(shop.notes()).values()) == 1

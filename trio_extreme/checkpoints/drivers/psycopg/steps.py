@@ -4,7 +4,7 @@ psycopg has such a generator for a statement, and `sql/postgres/long_queues.py` 
 or a thread can take their steps, and one can take over from another.
 
 Rule 1: a step never blocks, so it is harmless to take one although the socket is not ready.
-Rule 2: steps are taken to their end. They find out by themselves that the connection is lost.
+Rule 2: steps are taken to their end, or the connection is cut. They find out by themselves that it is lost.
 """
 
 import selectors
