@@ -157,6 +157,27 @@ async def test_on_error_applies_to_the_event_that_fails_and_repeats_no_other(fac
     assert [f"people/{number} " in message for number, message in zip(bad, skips, strict=True)] == [True] * len(bad)
 
 
+@pytest.mark.parametrize("face", [AIO], ids=["aio"])
+@pytest.mark.parametrize("cancelled", ["task", "future"])
+@pytest.mark.parametrize("on_error", [Retry(1, backoff=0), Skip()], ids=["retry", "skip"])
+@in_face
+async def test_on_error_applies_to_a_handler_that_other_code_cancels(face, shop, cancelled, on_error):
+    async def handle(event, db):
+        calls.append(event.number)
+        await db.execute(INSERT, [event.number])
+        if event.number in bad and calls.count(event.number) == 1:
+            loop = asyncio.get_running_loop()
+            future = loop.create_future()
+            loop.call_soon((asyncio.current_task() if cancelled == "task" else future).cancel)
+            await future
+
+    calls, bad = [], [0, 7, 8]
+    await shop.catch_up(handle, on_error=on_error)
+    skipped, repeated = (bad, []) if isinstance(on_error, Skip) else ([], bad)
+    assert shop.stored() == ([number for number in range(COUNT) if number not in skipped], COUNT)
+    assert (calls, shop.listener.status.errors) == (sorted([*range(COUNT), *repeated]), len(bad))
+
+
 @in_face
 async def test_a_commit_that_fails_is_tried_once_and_names_its_event(face, shop):
     async def handle(event, db):

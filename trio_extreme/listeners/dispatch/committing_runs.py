@@ -47,6 +47,7 @@ class CommittingRuns(HandlerRuns[Event]):
         self._progress = cast("TransactionalProgress", handler.progress)
         self._handle = handle
         self._outcome: object = None
+        self._is_in_handler = False
 
     async def _run(self) -> object:
         self._first = self._commit = self._progress.plan_past(self._events[self.handled])
@@ -64,6 +65,7 @@ class CommittingRuns(HandlerRuns[Event]):
     async def _run_in_block(self) -> object:
         """Take the run, and leave the block nothing to commit."""
         self._session = session = session_in(self._commit.db)
+        self._is_in_handler = False
         try:
             self._outcome = outcome = await super()._run()
         finally:
@@ -72,6 +74,9 @@ class CommittingRuns(HandlerRuns[Event]):
                 # The caller was interrupted during the commit, or just after it.
                 self._progress.note_commit(self._commit)
                 self.handled += 1
+        if self._is_in_handler and isinstance(outcome, Exception):
+            # `aio` converts a stray `CancelledError` only at the end of the run, so `Commit.call` has not noted it.
+            self._commit.handlers_error = outcome
         is_of_store = isinstance(outcome, CheckpointError | session.driver_error)
         if isinstance(outcome, Exception) and (is_of_store or self._commit.has_raised(outcome)):
             raise outcome
@@ -89,7 +94,10 @@ class CommittingRuns(HandlerRuns[Event]):
             # In this order, so that an interruption cannot make the new commit look finished.
             commit.db = session.open_next(commit.text)
             self._commit = self._first.last = commit
-        if await commit.call(self._handle) is STOP:
+        self._is_in_handler = True
+        outcome = await commit.call(self._handle)
+        self._is_in_handler = False
+        if outcome is STOP:
             return STOP
         if not await self._caller.is_cancelled():
             await session.commit(commit.db, self._caller.borrower)
