@@ -171,8 +171,8 @@ class Shop:
         self.mail_seconds = 0.05
         return self.sending
 
-    async def log_length(self):
-        return len([event async for event in self.admin.read_all()])
+    async def log_length(self, *, with_links=True):
+        return len([event async for event in self.admin.read_all() if with_links or event.type != "$>"])
 
     async def command(self, *words, stdin=b""):
         clock = trio.lowlevel.current_clock()

@@ -113,12 +113,13 @@ async def mail_takes_two_minutes(shop):
 async def mail_is_down_for_ten_minutes(shop):
     replicas = await shop.begin()
     shop.is_mail_down = True
-    before = await shop.log_length()
+    # The server's projections add up to two links for each event that the outbox writes.
+    before = await shop.log_length(with_links=False)
     await shop.order(3)
     await trio.sleep(600)
     shown = [one.running.status["listeners"][0] for one in replicas]
     assert any(one["is_stalled"] and one["last_error"] == "OSError" for one in shown), shown
-    assert await shop.log_length() - before < 150
+    assert await shop.log_length(with_links=False) - before < 150
     shop.is_mail_down = False
 
 
