@@ -133,18 +133,18 @@ async def measure_log(settings, events, streams, costs, node):
 
 
 def measure_copy(port, target, costs, node):
-    """Export all events, and import them into a new node."""
+    """Export all events, and restore them into a new node."""
 
-    def run(command, argument, port, output, node):
+    def run(command, options, port, output, node):
         url = f"eventstore://admin@127.0.0.1:{port}"
-        arguments = [sys.executable, "-m", "trio_extreme", command, argument, "--url", url]
+        arguments = [sys.executable, "-m", "trio_extreme", command, *options, "--url", url]
         with output.open("wb") as file, timed(costs, command, node):
             subprocess.run(arguments, check=True, stdout=file, env=os.environ | {"TRIO_EXTREME_PASSWORD": "changeit"})
 
     exported = target.with_suffix(".jsonl")
-    run("export", "$all", port, exported, node)
+    run("export", ["$all"], port, exported, node)
     with running_node(target) as (process, new_port):
-        run("import", str(exported), new_port, target.with_suffix(".txt"), process)
+        run("import", ["--restore", str(exported)], new_port, target.with_suffix(".txt"), process)
         costs["memory"].append(memory(process))
 
 
