@@ -1,6 +1,7 @@
 """The server behind a real proxy is killed and frozen under load: nothing ends, and nothing is lost or doubled."""
 
 import signal
+import socket
 import subprocess
 import sys
 from collections import defaultdict
@@ -13,7 +14,7 @@ import trio
 
 import trio_extreme as te
 from tests.support.helpers import assert_nothing_left, new_events
-from tests.support.real_proxies import free_port, run_haproxy, run_nginx, run_traefik, wait_for_port
+from tests.support.real_proxies import run_haproxy, run_nginx, run_traefik, wait_for_port
 from tests.support.reaper import tie_to_this_process
 from tests.support.service_user import ADMIN, GROUP, SERVICE, grant_permissions
 
@@ -26,8 +27,8 @@ RECOVERY = 10
 class Server:
     """A node in a process of its own, with a file."""
 
-    def __init__(self, path):
-        self.port = free_port()
+    def __init__(self, path, port):
+        self.port = port
         options = ["--as", "26.1", "--port", str(self.port), "--persist", path]
         self._command = [sys.executable, "-m", "trio_extreme", "serve", *options]
 
@@ -60,13 +61,17 @@ class Server:
 
 @asynccontextmanager
 async def running_server(path):
-    server = Server(path)
-    await server.start()
-    try:
-        await server.add_service_user()
-        yield server
-    finally:
-        await server.stop()  # noqa: ASYNC102 - it has a shield and a limit
+    # It never listens, but keeps other tests from getting the port while the server is down.
+    with socket.socket() as reservation:
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reservation.bind(("127.0.0.1", 0))
+        server = Server(path, reservation.getsockname()[1])
+        await server.start()
+        try:
+            await server.add_service_user()
+            yield server
+        finally:
+            await server.stop()  # noqa: ASYNC102 - it has a shield and a limit
 
 
 class Load:
