@@ -126,6 +126,8 @@ class _GapDay(Day):
         self._path = path
         self._random = self.random_source("deploys")
         self._written: list[tuple[str, int, str]] = []
+        # The append that awaits its answer. The log may have its event already.
+        self._in_doubt: list[tuple[str, int, str]] = []
         self._deploys = 0
         self._active: _Replica | None = None
 
@@ -157,7 +159,7 @@ class _GapDay(Day):
         is_of_filter = "filter of that time" in str(error)
         self.counts["gap of a filter" if is_of_filter else "gap of a type"] += 1
         # A type counts as passed even if only a wider filter of an earlier release has selected its event.
-        if not self._find_missing(release, self._written, any_filter=not is_of_filter):
+        if not self._find_missing(release, self._written + self._in_doubt, any_filter=not is_of_filter):
             self.trace.problem(f"a release that lacks nothing is stopped: {error}")
         remedy = self._random.choice(("give up", "patch", "patch", "rebuild"))
         if remedy == "patch":
@@ -251,11 +253,12 @@ class _GapDay(Day):
             await trio.sleep(random.uniform(0, 1.5))
             stream = f"{random.choice(CATEGORIES[: 1 + self._deploys // 4])}-{random.randrange(5)}"
             event = NewEvent(random.choice(TYPES[: 1 + self._deploys // 3]))
+            self._in_doubt = [(stream, numbers[stream], event.type)]
             while True:
                 try:
                     await conn.append(stream, event, expected=numbers[stream] - 1)
                     break
                 except TRANSIENT_ERRORS:
                     await trio.sleep(0.1)
-            self._written.append((stream, numbers[stream], event.type))
+            self._written.append(self._in_doubt.pop())
             numbers[stream] += 1
