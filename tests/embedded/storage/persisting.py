@@ -29,7 +29,7 @@ def flush(storage):
 
 async def _serve(path):
     async with open_node(path=path) as node:
-        print(node.port, flush=True)
+        print(node.port, node.http_port, sep="\n", flush=True)
         async for _ in trio.wrap_file(sys.stdin):
             pass
 
@@ -43,6 +43,11 @@ def running_node(path):
             yield process, int(process.stdout.readline())
         finally:
             process.kill()
+
+
+def read_web_port(process):
+    """Return the port of the web interface of `running_node`. Call it only once."""
+    return int(process.stdout.readline())
 
 
 if __name__ == "__main__":

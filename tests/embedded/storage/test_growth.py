@@ -15,7 +15,7 @@ import pytest
 import trio
 
 from tests.embedded.raw_client import new_event
-from tests.embedded.storage.persisting import flush, open_file, running_node
+from tests.embedded.storage.persisting import flush, open_file, read_web_port, running_node
 from tests.support.systems import needs_proc
 from trio_extreme import NewEvent, Settings, StreamMetadata, open_connection
 from trio_extreme.embedded.storage.sqlite_storage import SqliteStorage
@@ -136,7 +136,7 @@ def measure_copy(port, target, costs, node):
     """Export all events, and restore them into a new node."""
 
     def run(command, options, port, output, node):
-        url = f"eventstore://admin@127.0.0.1:{port}"
+        url = f"eventstore://admin@127.0.0.1:{port}?http_port={read_web_port(node)}"
         arguments = [sys.executable, "-m", "trio_extreme", command, *options, "--url", url]
         with output.open("wb") as file, timed(costs, command, node):
             subprocess.run(arguments, check=True, stdout=file, env=os.environ | {"TRIO_EXTREME_PASSWORD": "changeit"})
