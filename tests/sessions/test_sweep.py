@@ -76,6 +76,10 @@ def test_ctrl_c_at_any_step_leaves_no_file_locked(program):
     sweep(program, TCP, Disturbance.CTRL_C)
 
 
+def test_closing_during_the_search_for_shared_ids_raises_no_exception_group():
+    sweep(blocks.group_listener, TCP, Disturbance.CLOSE)
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(NAMES, CASES)
 def test_every_step(program, version, disturbance):
