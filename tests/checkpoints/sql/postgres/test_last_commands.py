@@ -396,6 +396,18 @@ async def test_an_alarm_leaves_no_name_without_a_prepared_statement(shop, monkey
     assert (alarms, shop.model.rows()) == ([], list(range(2 * WARM)))
 
 
+def note_under_alarm(shop, db, event, alarms, step):
+    """Write the event's note, and catch the alarm that interrupts it at this step."""
+    alarms[event.number] = Signal(step, raising(Alarm))
+    with suppress(Alarm), alarms[event.number]:
+        db.execute(shop.note, [str(event.number)])
+
+
+def is_past_last_step(alarms):
+    # The number of steps varies, as when a statement is prepared, so one miss is not the end.
+    return not any(alarm.has_come for alarm in list(alarms.values())[-3:])
+
+
 @pytest.mark.filterwarnings("ignore:coroutine .* never awaited")
 @pytest.mark.parametrize("stride", [pytest.param(23, marks=pytest.mark.slow), pytest.param(1, marks=pytest.mark.long)])
 @in_main_thread
@@ -404,11 +416,8 @@ async def test_each_event_is_applied_once_after_an_alarm_at_each_step(shop, stri
         # The events in between begin a new session, if an alarm has cut the connection.
         if event.number % 2 and event.number not in alarms:
             step = sum(alarm.has_come for alarm in alarms.values()) * stride + 1
-            alarms[event.number] = Signal(step, raising(Alarm))
-            with suppress(Alarm), alarms[event.number]:
-                db.execute(shop.note, [str(event.number)])
-            # The number of steps varies, as when a statement is prepared, so one miss is not the end.
-            if not any(alarm.has_come for alarm in list(alarms.values())[-3:]):
+            note_under_alarm(shop, db, event, alarms, step)
+            if is_past_last_step(alarms):
                 return STOP
         db.execute(shop.insert, [event.number])
         return None
@@ -429,11 +438,8 @@ async def test_no_event_is_skipped_after_an_alarm_at_each_step_of_a_later_statem
         # Only the first statement can share the pipeline of BEGIN. The next one always needs a cursor.
         db.execute("SELECT 1")
         if event.number not in alarms:
-            alarms[event.number] = Signal(event.number + 1, raising(Alarm))
-            with suppress(Alarm), alarms[event.number]:
-                db.execute(shop.note, [str(event.number)])
-            # The number of steps varies, as when a statement is prepared, so one miss is not the end.
-            if not any(alarm.has_come for alarm in list(alarms.values())[-3:]):
+            note_under_alarm(shop, db, event, alarms, event.number + 1)
+            if is_past_last_step(alarms):
                 return STOP
         db.execute(shop.insert, [event.number])
         return None
