@@ -1,6 +1,7 @@
 """What ordinary handlers do with SQLAlchemy and Django: other tasks, other binds, and objects that they keep."""
 
 import asyncio
+import gc
 import sqlite3
 import threading
 import time
@@ -446,4 +447,36 @@ def test_a_deadlock_skips_no_event_although_a_hook_of_the_engine_replaces_its_er
         assert isinstance(replica.until_failed(), CheckpointError)
         replica = start(plain(driver, handle), **options)
     replica.until_at(1)
+    assert shop.rows() == [0, 1]
+
+
+def engine_at_a_reused_address(driver, dsn, dialects):
+    """Return an engine with the `id` of one that a store has used, and whose dialect lives on in `dialects`."""
+    used = set()
+    for _ in range(20):
+        engines = [driver.engine(dsn, poolclass=NullPool) for _ in range(50)]
+        by_id = {id(getattr(engine, "sync_engine", engine)): engine for engine in engines}
+        if reused := used & by_id.keys():
+            return by_id[reused.pop()]
+        used |= by_id.keys()
+        dialects += [engine.dialect for engine in engines]
+        stores = [SqlAlchemyCheckpoints(engine) for engine in engines]
+        del engines, by_id, stores
+        gc.collect()
+    pytest.fail("no engine has got the address of an earlier one")
+
+
+@each_driver(["psycopg", "async-psycopg"])
+def test_a_deadlock_skips_no_event_with_an_engine_that_replaces_another(driver, start, shop, dsn):
+    def handle(number, db):
+        try:
+            db.execute(INSERT, {"number": number})
+        except sqlalchemy.exc.DBAPIError:
+            raise StorageError from None
+
+    shop.query(FAIL_ONCE.format(when="IMMEDIATE"))
+    shop.append(2)
+    dialects = []
+    store = SqlAlchemyCheckpoints(engine_at_a_reused_address(driver, dsn, dialects))
+    start(plain(driver, handle), store=store, on_error=Skip()).until_at(1)
     assert shop.rows() == [0, 1]
