@@ -91,10 +91,6 @@ class Field:
     #: The key under which it is written, if that is not its name.
     written_alias: str | None = None
 
-    @property
-    def is_never_stored(self) -> bool:
-        return self.excludes is _always
-
 
 @dataclass(eq=False, kw_only=True)
 class Record(Shape):
